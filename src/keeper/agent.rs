@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, spawn};
+use crate::error::Result;
 use crate::host::{Host, files, own_file};
 use crate::replica::{fence, rounds};
 use crate::tree::remove_all;
@@ -146,7 +147,7 @@ fn clean_up(context: &Context) {
 }
 
 /// Deletes the copies and stages that are no longer needed.
-fn delete_leftovers(context: &Context) -> io::Result<()> {
+fn delete_leftovers(context: &Context) -> Result<()> {
     let store = context.store()?;
     for volume in &context.configuration().discarded {
         store.discard(volume, || {

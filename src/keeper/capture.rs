@@ -6,13 +6,13 @@
 //! **Invariant**: a pause ends at its budget, even if a read or write hangs.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
 use flotilla_switch_protocol::keeper::Consistency;
 
+use crate::error::{Error, Result};
 use crate::host::engine::Writer;
 use crate::host::freezer::Reason;
 use crate::host::{Host, clock, probes};
@@ -43,7 +43,7 @@ pub(crate) fn capture(
     host: &Host,
     stages: &mut Stages,
     options: &BTreeMap<&str, &Consistency>,
-) -> io::Result<Capture> {
+) -> Result<Capture> {
     let (mut budget, mut stops) = (None::<Duration>, false);
     for (volume, consistency) in options {
         match consistency {
@@ -69,7 +69,7 @@ struct Progress {
     cost: Duration,
 }
 
-fn pass(stages: &mut Stages, is_paused: bool) -> io::Result<Progress> {
+fn pass(stages: &mut Stages, is_paused: bool) -> Result<Progress> {
     let (moment, mut changes, mut flushing) = (clock::monotonic(), 0, Duration::ZERO);
     for stage in stages.values_mut() {
         let findings = stage.update(is_paused)?;
@@ -87,7 +87,7 @@ fn pass(stages: &mut Stages, is_paused: bool) -> io::Result<Progress> {
 }
 
 /// Makes passes beside the writers for as long as that shortens the pause.
-fn converge(stages: &mut Stages, budget: Duration) -> io::Result<Progress> {
+fn converge(stages: &mut Stages, budget: Duration) -> Result<Progress> {
     let mut last = pass(stages, false)?;
     for _ in 1..MAX_PASSES {
         if last.is_quiet {
@@ -103,14 +103,14 @@ fn converge(stages: &mut Stages, budget: Duration) -> io::Result<Progress> {
 }
 
 /// Compares files. If that exceeds the budget and they can be cloned, tries again with clones.
-fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> io::Result<Capture> {
+fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> Result<Capture> {
     let allow =
         |stages: &mut Stages, bytes| stages.values_mut().for_each(|it| it.allowance = bytes);
     let can_clone = stages.values().any(|it| it.can_clone);
     allow(stages, (budget.as_secs_f64() * BYTES_PER_SECOND) as u64);
     let hopeless = if can_clone { 1 } else { HOPELESS };
     match try_pause(host, stages, budget, hopeless) {
-        Err(error) if can_clone && error.kind() == io::ErrorKind::QuotaExceeded => {
+        Err(Error::OverBudget { .. }) if can_clone => {
             allow(stages, 0);
             try_pause(host, stages, budget, HOPELESS)
         }
@@ -118,25 +118,23 @@ fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> io::Result<
     }
 }
 
-fn try_pause(
-    host: &Host,
-    stages: &mut Stages,
-    budget: Duration,
-    hopeless: u32,
-) -> io::Result<Capture> {
+fn try_pause(host: &Host, stages: &mut Stages, budget: Duration, hopeless: u32) -> Result<Capture> {
     let progress = converge(stages, budget)?;
     if progress.is_quiet {
         return Ok(progress.capture);
     }
     let writers = host.writers(stages.keys())?;
     if !writers.is_empty() && progress.cost > budget.saturating_mul(hopeless) {
-        return Err(over_budget(progress.cost, budget));
+        return Err(Error::OverBudget {
+            needed: progress.cost,
+            budget,
+        });
     }
     probes::wait_for_gap(&host.engine, &writers, budget.min(progress.cost * HOPELESS));
     frozen_pass(host, stages, &writers, budget)
 }
 
-fn with_stop(host: &Host, stages: &mut Stages) -> io::Result<Capture> {
+fn with_stop(host: &Host, stages: &mut Stages) -> Result<Capture> {
     let progress = converge(stages, Duration::ZERO)?;
     if progress.is_quiet {
         return Ok(progress.capture);
@@ -157,7 +155,7 @@ fn frozen_pass(
     stages: &mut Stages,
     writers: &[Writer],
     budget: Duration,
-) -> io::Result<Capture> {
+) -> Result<Capture> {
     let reason = &Reason::copy();
     let (finished, waiting) = sync_channel::<()>(0);
     let started = clock::monotonic();
@@ -169,7 +167,7 @@ fn frozen_pass(
         });
         let timer = match timer {
             Ok(timer) => timer,
-            Err(error) => return (Err(error), false),
+            Err(error) => return (Err(error.into()), false),
         };
         let frozen = host.freezer.freeze(reason, writers);
         if timer.is_finished() {
@@ -185,12 +183,14 @@ fn frozen_pass(
     host.freezer.thaw(reason);
     let (pause, (progress, stayed_frozen)) = (clock::since(started), result?);
     if is_late && !writers.is_empty() {
-        return Err(over_budget(pause, budget));
+        return Err(Error::OverBudget {
+            needed: pause,
+            budget,
+        });
     }
     let now = host.writers(stages.keys())?;
     if !stayed_frozen || now.iter().any(|it| !writers.contains(it)) {
-        let why = "a container that writes to the volume started or ended during the copy";
-        return Err(io::Error::new(io::ErrorKind::Interrupted, why));
+        return Err(Error::WritersChanged);
     }
     Ok(Capture {
         pause: if writers.is_empty() {
@@ -202,19 +202,10 @@ fn frozen_pass(
     })
 }
 
-fn run_hook(host: &Host, volume: &str, command: &str) -> io::Result<()> {
+fn run_hook(host: &Host, volume: &str, command: &str) -> Result<()> {
     let writers = host.writers([volume])?;
     // The oldest one is the database rather than a one-off job.
     let writer = writers.iter().min_by_key(|it| it.created);
-    let missing = || io::Error::other("the hook cannot run: no container has the volume open");
-    host.engine.exec(writer.ok_or_else(missing)?, command)
-}
-
-fn over_budget(needed: Duration, budget: Duration) -> io::Error {
-    let why = format!(
-        "a consistent copy needs a pause of about {needed:.1?}, and the budget is {budget:?}: raise it with \
-         `--consistency pause,budget=TIME`, use `--consistency stop`, or back up a dump with `--backup-hook` (see \
-         `flotilla volume protect --help`)"
-    );
-    io::Error::new(io::ErrorKind::QuotaExceeded, why)
+    host.engine
+        .exec(writer.ok_or(Error::NoHookContainer)?, command)
 }

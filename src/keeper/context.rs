@@ -9,6 +9,7 @@ use flotilla_agent::identity::Identity;
 use flotilla_switch_protocol::keeper::{Configuration, Peer};
 use parking_lot::{Condvar, Mutex};
 
+use crate::error::{Error, Result};
 use crate::host::Host;
 use crate::jobs::Jobs;
 use crate::replica::fence::Fence;
@@ -38,13 +39,13 @@ impl Context {
         Arc::clone(&self.configuration.lock())
     }
 
-    pub(crate) fn peer(&self, node: &str) -> io::Result<Peer> {
+    pub(crate) fn peer(&self, node: &str) -> Result<Peer> {
         let peer = self.configuration().peers.get(node).cloned();
-        peer.ok_or_else(|| io::Error::other("the other node's keeper has not started yet"))
+        peer.ok_or(Error::UnknownPeer)
     }
 
     /// Returns the standby copies. That needs a response from the engine once.
-    pub(crate) fn store(&self) -> io::Result<&Store> {
+    pub(crate) fn store(&self) -> Result<&Store> {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }

@@ -12,6 +12,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::backup::RESTORED;
 use crate::context::Context;
+use crate::error::{Error, Result};
 use crate::host::{clock, files, own_file};
 use crate::replica::store::TREE;
 
@@ -20,7 +21,7 @@ const INSTALLED: &str = "installed";
 /// The inode of a restored tree, which shows whether it is in its volume already.
 const INODE: &str = "inode.json";
 
-pub(crate) fn install(context: &Context, installation: &Installation) -> io::Result<()> {
+pub(crate) fn install(context: &Context, installation: &Installation) -> Result<()> {
     match &installation.content {
         Content::Copy(pairing) => install_copy(context, installation, *pairing),
         Content::Restored { job, overwrite } => {
@@ -31,7 +32,7 @@ pub(crate) fn install(context: &Context, installation: &Installation) -> io::Res
     }
 }
 
-fn install_copy(context: &Context, installation: &Installation, pairing: u64) -> io::Result<()> {
+fn install_copy(context: &Context, installation: &Installation, pairing: u64) -> Result<()> {
     let (Installation { volume, labels, .. }, engine) = (installation, &context.host.engine);
     let record = own_file(INSTALLED).join(volume);
     context.store()?.consume(volume, pairing, |copy| {
@@ -48,11 +49,11 @@ fn install_copy(context: &Context, installation: &Installation, pairing: u64) ->
             files::sync_parent(&target)?;
         }
         fs::create_dir_all(own_file(INSTALLED))?;
-        files::save(&record, &pairing)
+        Ok(files::save(&record, &pairing)?)
     })?;
     match files::load(&record) == Some(pairing) {
         true => Ok(()),
-        false => Err(io::Error::other("the standby copy is gone")),
+        false => Err(Error::CopyGone),
     }
 }
 
@@ -61,7 +62,7 @@ fn install_restored(
     Installation { volume, labels, .. }: &Installation,
     directory: &Path,
     overwrite: bool,
-) -> io::Result<()> {
+) -> Result<()> {
     let (tree, record) = (directory.join(TREE), directory.join(INODE));
     let inode = match files::load(&record) {
         Some(inode) => inode,
@@ -75,18 +76,20 @@ fn install_restored(
     check_unused(volume, context.host.engine.any_user(volume)?)?;
     match (is_empty(&target), overwrite) {
         (true, _) => fs::rename(&tree, &target)?,
-        (false, true) => renameat_with(CWD, &tree, CWD, &target, RenameFlags::EXCHANGE)?,
-        (false, false) => return Err(io::Error::other(format!("volume {volume} is not empty"))),
+        (false, true) => renameat_with(CWD, &tree, CWD, &target, RenameFlags::EXCHANGE)
+            .map_err(io::Error::from)?,
+        (false, false) => return Err(Error::NotEmpty(volume.clone())),
     }
-    files::sync_parent(&target)
+    Ok(files::sync_parent(&target)?)
 }
 
 /// Fails if a container would keep using the volume's earlier directory.
-fn check_unused(volume: &str, user: Option<String>) -> io::Result<()> {
+fn check_unused(volume: &str, user: Option<String>) -> Result<()> {
     match user {
-        Some(name) => Err(io::Error::other(format!(
-            "container {name} is using volume {volume}: stop it first"
-        ))),
+        Some(container) => Err(Error::InUse {
+            volume: volume.to_owned(),
+            container,
+        }),
         None => Ok(()),
     }
 }

@@ -8,6 +8,7 @@ use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Outcome, Pe
 use parking_lot::Mutex;
 
 use crate::context::{Context, spawn};
+use crate::error::Result;
 use crate::replica::rounds;
 use crate::{backup, install};
 
@@ -62,7 +63,7 @@ pub(crate) fn server(configuration: &Configuration, job: &Job) -> Option<Peer> {
     }
 }
 
-fn run(context: &Context, id: &str, job: &Job) -> io::Result<Outcome> {
+fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
     match job {
         Job::Flush(volumes) => rounds::flush(context, volumes).map(|()| Outcome::Done),
         Job::Install(installation) => {

@@ -15,7 +15,7 @@
 //! | `replica` | Standby copies and fencing |
 //! | `backup` | The restic repository |
 //! | `jobs`, `install` | Work that the leader requests |
-//! | `agent`, `context` | Startup, and the state that the threads share |
+//! | `agent`, `context`, `error` | Startup, the state that the threads share, and their errors |
 //!
 //! **Invariant**: the keeper may be killed at any moment. That never damages a volume or its last good copy.
 
@@ -23,6 +23,7 @@ mod agent;
 mod backup;
 mod capture;
 mod context;
+mod error;
 mod host;
 mod install;
 mod jobs;

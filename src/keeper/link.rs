@@ -116,9 +116,14 @@ impl Link {
         self.flush()
     }
 
-    /// Sends a response. The other side gets an error as text.
-    pub(crate) fn respond<T: Serialize>(&mut self, result: &io::Result<T>) -> io::Result<()> {
-        self.send(&result.as_ref().map_err(ToString::to_string))
+    /// Sends a successful response.
+    pub(crate) fn respond(&mut self, value: &impl Serialize) -> io::Result<()> {
+        self.send(&Ok::<_, String>(value))
+    }
+
+    /// Sends an error as the response. The other side gets it as text.
+    pub(crate) fn refuse(&mut self, error: &impl ToString) -> io::Result<()> {
+        self.send(&Err::<(), _>(error.to_string()))
     }
 
     /// Reads a response. The inner error is the other side's.

@@ -12,6 +12,7 @@ use flotilla_switch_protocol::keeper::{Configuration, PORT, Standby};
 
 use crate::backup::remote;
 use crate::context::{Context, spawn};
+use crate::error::Result;
 use crate::link::{Link, Request};
 use crate::replica::receiver;
 use crate::tree::frame;
@@ -50,7 +51,7 @@ pub(crate) fn run(context: &Arc<Context>) {
     }
 }
 
-fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> io::Result<()> {
+fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> Result<()> {
     let mut link = Link::accept(&context.identity, socket)?;
     drop(permit);
     let key = link.key;
@@ -71,7 +72,7 @@ fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> io::Result<()
                         .grants
                         .request(context, &node, volume, *pairing, *epoch)
                 };
-                link.respond(&Ok(leases.iter().map(grant).collect::<Vec<_>>()))?;
+                link.respond(&Vec::from_iter(leases.iter().map(grant)))?;
             }
             Request::Generation(offers) => {
                 let is_expected = |volume: &str, pairing| {

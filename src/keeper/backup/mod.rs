@@ -39,6 +39,7 @@ use self::repository::Access;
 use self::storage::{Directory, Storage};
 use crate::capture::{Stages, capture};
 use crate::context::Context;
+use crate::error::{Error, Result};
 use crate::host::{clock, files, own_file};
 use crate::jobs;
 use crate::replica::store::TREE;
@@ -77,7 +78,7 @@ struct Order {
 }
 
 /// Runs a job that uses the repository.
-pub(crate) fn run(context: &Context, id: &str, job: &Job) -> io::Result<Outcome> {
+pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
     let configuration = context.configuration();
     let remote = match job.location() {
         Some(Location::Directory { node, .. }) if *node != configuration.node => {
@@ -114,12 +115,14 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> io::Result<Outcome>
             order.target = Some((directory.join(TREE), context.host.ids()?));
             let outcome = work(context, id, &order)?;
             files::sync_file_system(&directory)?;
-            files::save(&directory.join(COMPLETE), &outcome).map(|()| outcome)
+            files::save(&directory.join(COMPLETE), &outcome)?;
+            Ok(outcome)
         }
         Job::SaveState(..) => {
             let outcome = work(context, id, &order);
             // It contains the cluster's key.
-            remove_all(&own_file(INBOX)).and(outcome)
+            remove_all(&own_file(INBOX))?;
+            outcome
         }
         _ => work(context, id, &order),
     }
@@ -128,7 +131,7 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> io::Result<Outcome>
 fn stage(
     context: &Context,
     sources: &BTreeMap<String, Source>,
-) -> io::Result<BTreeMap<String, Staged>> {
+) -> Result<BTreeMap<String, Staged>> {
     let (host, mut stages, mut identities) = (&context.host, Stages::new(), Vec::new());
     for name in sources.keys() {
         let volume = host.volume(name)?;
@@ -143,7 +146,7 @@ fn stage(
         .zip(identities)
         .map(|((name, stage), identity)| {
             if host.volume(&name)?.identity != identity {
-                return Err(io::Error::other("the volume was replaced during the copy"));
+                return Err(Error::ReplacedDuringCopy);
             }
             let directory = (context.configuration().node.clone(), identity);
             Ok((name, Staged::of(&stage, time, directory)))
@@ -152,7 +155,7 @@ fn stage(
 }
 
 /// Runs a worker, and kills it if the job is cancelled or its server has changed.
-fn work(context: &Context, id: &str, order: &Order) -> io::Result<Outcome> {
+fn work(context: &Context, id: &str, order: &Order) -> Result<Outcome> {
     check_wanted(context, id)?;
     let mut command = Command::new("/proc/self/exe");
     command.arg(WORKER_COMMAND).envs(ALLOCATOR_SETTINGS);
@@ -181,18 +184,16 @@ fn work(context: &Context, id: &str, order: &Order) -> io::Result<Outcome> {
         worker.kill()?;
         let status = worker.wait()?;
         match exchange.join() {
-            Ok(Ok(result)) => result.map_err(io::Error::other),
-            _ => Err(io::Error::other(format!(
-                "the keeper's worker ended with {status}"
-            ))),
+            Ok(Ok(result)) => result.map_err(Error::Reported),
+            _ => Err(Error::WorkerEnded(status)),
         }
     })
 }
 
-fn check_wanted(context: &Context, id: &str) -> io::Result<()> {
+fn check_wanted(context: &Context, id: &str) -> Result<()> {
     match context.configuration().jobs.contains_key(id) {
         true => Ok(()),
-        false => Err(io::Error::other("the job was cancelled")),
+        false => Err(Error::Cancelled),
     }
 }
 

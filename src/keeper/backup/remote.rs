@@ -104,12 +104,12 @@ pub(crate) fn serve(
     };
     match result {
         Ok(bytes) => {
-            link.respond(&Ok(Some(bytes.len() as u64)))?;
+            link.respond(&Some(bytes.len() as u64))?;
             link.write_all(&bytes)?;
             link.flush()
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => link.respond(&Ok(None::<u64>)),
-        Err(error) => link.respond::<u64>(&Err(error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => link.respond(&None::<u64>),
+        Err(error) => link.refuse(&error),
     }
 }
 

@@ -1,7 +1,6 @@
 //! The few requests that the keeper sends to its node's engine.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -10,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{files, freezer};
+use crate::error::{self, Result};
 
 const SOCKET: &str = "/var/run/docker.sock";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,6 +21,17 @@ const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The node's engine.
 pub(crate) struct Engine;
+
+/// A failed request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the engine at {SOCKET}: {0}")]
+    Unreachable(#[from] io::Error),
+    #[error("the engine: {message}")]
+    Refused { status: u16, message: String },
+    #[error("the engine sent an invalid response: {0}")]
+    InvalidResponse(#[from] serde_json::Error),
+}
 
 /// One run of a container that can write to a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +48,7 @@ pub(crate) struct Writer {
 
 impl Engine {
     /// Returns the host's path of a volume, or `None` if there is no such volume.
-    pub(crate) fn mount_point(&self, volume: &str) -> io::Result<Option<PathBuf>> {
+    pub(crate) fn mount_point(&self, volume: &str) -> Result<Option<PathBuf>> {
         let found = optional(self.json("GET", &format!("/volumes/{volume}"), None))?;
         Ok(found.and_then(|it| Some(it["Mountpoint"].as_str()?.into())))
     }
@@ -47,7 +58,7 @@ impl Engine {
         &self,
         volume: &str,
         labels: &BTreeMap<String, String>,
-    ) -> io::Result<PathBuf> {
+    ) -> Result<PathBuf> {
         let body = json!({"Name": volume, "Labels": labels});
         let created = self.json("POST", "/volumes/create", Some(body))?;
         let has_options = created["Options"]
@@ -55,7 +66,7 @@ impl Engine {
             .is_some_and(|it| !it.is_empty());
         let path = created["Mountpoint"].as_str();
         let path = path.filter(|_| created["Driver"] == "local" && !has_options);
-        let foreign = || io::Error::other(format!("volume {volume} is not a plain local volume"));
+        let foreign = || error::Error::ForeignVolume(volume.to_owned());
         path.map(PathBuf::from).ok_or_else(foreign)
     }
 
@@ -66,7 +77,7 @@ impl Engine {
         volume: &str,
         mount_point: &Path,
         known: &[Writer],
-    ) -> io::Result<Vec<Writer>> {
+    ) -> Result<Vec<Writer>> {
         let listed = self.list_users(volume)?;
         // A container with a project's data directory mounts the volume read-only, and binds a path inside it.
         let can_write = |mount: &Value| {
@@ -74,7 +85,10 @@ impl Engine {
             mount["RW"] == true && (mount["Name"] == volume || source.starts_with(mount_point))
         };
         let mut writers = Vec::new();
-        for item in elements(&listed).filter(|it| elements(&it["Mounts"]).any(can_write)) {
+        for item in listed
+            .iter()
+            .filter(|it| elements(&it["Mounts"]).any(can_write))
+        {
             let mut same = known.iter().filter(|it| item["Id"] == it.id);
             match same.find(|it| freezer::is_alive(it)) {
                 Some(writer) => writers.push(writer.clone()),
@@ -85,35 +99,39 @@ impl Engine {
     }
 
     /// Returns the name of a running container that mounts a volume, even if it is read-only.
-    pub(crate) fn any_user(&self, volume: &str) -> io::Result<Option<String>> {
+    pub(crate) fn any_user(&self, volume: &str) -> Result<Option<String>> {
         let listed = self.list_users(volume)?;
-        let name = listed[0]["Names"][0].as_str();
+        let name = listed
+            .first()
+            .map(|it| it["Names"][0].as_str().unwrap_or_default());
         Ok(name.map(|it| it.trim_start_matches('/').to_owned()))
     }
 
-    fn list_users(&self, volume: &str) -> io::Result<Value> {
-        let mut target = "/containers/json?filters=".to_owned();
-        for byte in json!({"volume": [volume]}).to_string().bytes() {
-            write!(target, "%{byte:02x}").map_err(io::Error::other)?;
-        }
-        self.json("GET", &target, None)
+    fn list_users(&self, volume: &str) -> Result<Vec<Value>, Error> {
+        let filters = json!({"volume": [volume]}).to_string();
+        let filters = String::from_iter(filters.bytes().map(|byte| format!("%{byte:02x}")));
+        let listed = self.json("GET", &format!("/containers/json?filters={filters}"), None)?;
+        Ok(serde_json::from_value(listed)?)
     }
 
     /// Sends `start`, `stop`, `restart` or `kill` to a container. It may be gone, or be in that state already.
-    pub(crate) fn order(&self, id: &str, verb: &str) -> io::Result<()> {
+    pub(crate) fn order(&self, id: &str, verb: &str) -> Result<()> {
         match self.send(
             "POST",
             &format!("/containers/{id}/{verb}"),
             None,
             LONG_TIMEOUT,
         ) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | CONFLICT) => Ok(()),
-            other => other.map(drop),
+            Ok(_)
+            | Err(Error::Refused {
+                status: 404 | 409, ..
+            }) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Runs a shell command in a container. Fails unless it exits with 0.
-    pub(crate) fn exec(&self, container: &Writer, command: &str) -> io::Result<()> {
+    pub(crate) fn exec(&self, container: &Writer, command: &str) -> Result<()> {
         let body = json!({"Cmd": ["sh", "-c", command], "AttachStdout": true, "AttachStderr": true, "Tty": true});
         let target = format!("/containers/{}/exec", container.id);
         let created = self.json("POST", &target, Some(body))?;
@@ -126,20 +144,20 @@ impl Engine {
         }
         match &self.json("GET", &format!("/exec/{id}/json"), None)?["ExitCode"] {
             code if *code == 0 => Ok(()),
-            code => Err(io::Error::other(format!(
-                "the hook exited with {code} in container {}: {}",
-                container.name,
-                String::from_utf8_lossy(&output).trim().escape_debug()
-            ))),
+            code => Err(error::Error::HookFailed {
+                code: code.clone(),
+                container: container.name.clone(),
+                output: String::from_utf8_lossy(&output).trim().to_owned(),
+            }),
         }
     }
 
     /// Returns the details of a container, unless it is gone.
-    pub(super) fn inspect(&self, id: &str) -> io::Result<Option<Value>> {
+    pub(super) fn inspect(&self, id: &str) -> Result<Option<Value>, Error> {
         optional(self.json("GET", &format!("/containers/{id}/json"), None))
     }
 
-    fn writer(&self, item: &Value) -> io::Result<Option<Writer>> {
+    fn writer(&self, item: &Value) -> Result<Option<Writer>> {
         let id = item["Id"].as_str().unwrap_or_default();
         let details = self.inspect(id)?.unwrap_or_default();
         let pid = details["State"]["Pid"].as_u64().unwrap_or_default();
@@ -155,7 +173,7 @@ impl Engine {
         }))
     }
 
-    fn json(&self, method: &str, target: &str, body: Option<Value>) -> io::Result<Value> {
+    fn json(&self, method: &str, target: &str, body: Option<Value>) -> Result<Value, Error> {
         let response = self.send(method, target, body, TIMEOUT)?;
         Ok(serde_json::from_reader(response)?)
     }
@@ -167,35 +185,35 @@ impl Engine {
         target: &str,
         body: Option<Value>,
         timeout: Duration,
-    ) -> io::Result<BufReader<UnixStream>> {
-        let unreachable = |error| io::Error::other(format!("the engine at {SOCKET}: {error}"));
+    ) -> Result<BufReader<UnixStream>, Error> {
         let body = body.map(|it| it.to_string()).unwrap_or_default();
         let request = format!(
             "{method} {target} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        let mut stream = UnixStream::connect(files::of_host(SOCKET)).map_err(unreachable)?;
+        let mut stream = UnixStream::connect(files::of_host(SOCKET))?;
         stream.set_read_timeout(Some(timeout))?;
-        stream.write_all(request.as_bytes()).map_err(unreachable)?;
+        stream.write_all(request.as_bytes())?;
         let (mut response, mut head) = (BufReader::new(stream), String::new());
-        while response.read_line(&mut head).map_err(unreachable)? > "\r\n".len() {}
-        let kind = match head.split(' ').nth(1).and_then(|it| it.parse().ok()) {
-            Some(200..400_u16) => return Ok(response),
-            Some(404) => io::ErrorKind::NotFound,
-            Some(409) => CONFLICT,
-            _ => io::ErrorKind::Other,
-        };
+        while response.read_line(&mut head)? > "\r\n".len() {}
+        let status = head.split(' ').nth(1).and_then(|it| it.parse().ok());
+        if let Some(200..400) = status {
+            return Ok(response);
+        }
         let error: Value = serde_json::from_reader(response).unwrap_or_default();
-        let message = error["message"].as_str().unwrap_or("invalid response");
-        Err(io::Error::new(kind, format!("the engine: {message}")))
+        Err(Error::Refused {
+            status: status.unwrap_or_default(),
+            message: error["message"]
+                .as_str()
+                .unwrap_or("invalid response")
+                .to_owned(),
+        })
     }
 }
 
-const CONFLICT: io::ErrorKind = io::ErrorKind::ResourceBusy;
-
-fn optional(result: io::Result<Value>) -> io::Result<Option<Value>> {
+fn optional(result: Result<Value, Error>) -> Result<Option<Value>, Error> {
     match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(Error::Refused { status: 404, .. }) => Ok(None),
         other => other.map(Some),
     }
 }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::engine::Writer;
 use super::files;
+use crate::error::{Error, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const CGROUPS: &str = "/sys/fs/cgroup";
@@ -56,7 +57,7 @@ impl Freezer {
     }
 
     /// Begins to freeze containers.
-    pub(crate) fn freeze(&self, reason: &Reason, writers: &[Writer]) -> io::Result<()> {
+    pub(crate) fn freeze(&self, reason: &Reason, writers: &[Writer]) -> Result<()> {
         let mut frozen = self.frozen.lock();
         for Writer { cgroup, name, .. } in writers {
             if !frozen.contains_key(cgroup) && is_requested(cgroup) {
@@ -71,8 +72,9 @@ impl Freezer {
                 }
             }
             match set(cgroup, true) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(io::Error::other(format!("cannot pause {name}: {error}")));
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    let container = name.clone();
+                    return Err(Error::Pause { container, source });
                 }
                 _ => {}
             }
@@ -132,7 +134,7 @@ impl Freezer {
 }
 
 /// Returns the freezer's directory for the container whose first process is `pid`, or `None` if that has ended.
-pub(super) fn cgroup_of(pid: u64, container: &str) -> io::Result<Option<PathBuf>> {
+pub(super) fn cgroup_of(pid: u64, container: &str) -> Result<Option<PathBuf>> {
     let Ok(listed) = fs::read_to_string(format!("/proc/{pid}/cgroup")) else {
         return Ok(None);
     };
@@ -141,7 +143,7 @@ pub(super) fn cgroup_of(pid: u64, container: &str) -> io::Result<Option<PathBuf>
         let status = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         return match status.is_empty() {
             true => Ok(None),
-            false => Err(unsupported(container)),
+            false => Err(Error::NoCgroup(container.to_owned())),
         };
     };
     Ok(Some(files::of_host(CGROUPS).join(relative)))
@@ -165,12 +167,6 @@ fn parse(listed: &str, container: &str) -> Option<String> {
     let start = path.find(container)?;
     let end = path[start..].find('/').map_or(path.len(), |at| start + at);
     Some(path[..end].trim_start_matches('/').to_owned())
-}
-
-fn unsupported(container: &str) -> io::Error {
-    io::Error::other(format!(
-        "container {container:.12} has no cgroup of its own"
-    ))
 }
 
 fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {

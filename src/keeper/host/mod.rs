@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use flotilla_switch_protocol::keeper::STATE_DIRECTORY;
 use parking_lot::Mutex;
 
 use self::engine::{Engine, Writer};
 use self::freezer::Freezer;
+use crate::error::{Error, Result};
 use crate::stage::Stage;
 use crate::tree::IdMap;
 
@@ -58,12 +59,12 @@ impl Host {
 
     /// Returns a path in the keeper's volume from which entries can be renamed or cloned into other volumes. That does
     /// not work between two mounts of one file system.
-    pub(crate) fn beside_volumes(&self, name: &str) -> io::Result<PathBuf> {
+    pub(crate) fn beside_volumes(&self, name: &str) -> Result<PathBuf> {
         Ok(files::of_host(self.mount_point()?).join(name))
     }
 
     /// Returns the mapping of owners. With `userns-remap`, the engine's directory is named `USER.GROUP`.
-    pub(crate) fn ids(&self) -> io::Result<IdMap> {
+    pub(crate) fn ids(&self) -> Result<IdMap> {
         let root = self.mount_point()?.ancestors().nth(3);
         let ids = root.and_then(|root| {
             let (user, group) = root.file_name()?.to_str()?.split_once('.')?;
@@ -73,8 +74,8 @@ impl Host {
         Ok(ids.unwrap_or_default())
     }
 
-    pub(crate) fn volume(&self, name: &str) -> io::Result<Volume> {
-        let missing = || io::Error::other(format!("volume {name} is missing on its node"));
+    pub(crate) fn volume(&self, name: &str) -> Result<Volume> {
+        let missing = || Error::MissingVolume(name.to_owned());
         let directory = files::of_host(self.engine.mount_point(name)?.ok_or_else(missing)?);
         let outer = fs::metadata(directory.join(".."))?;
         let born = outer
@@ -88,17 +89,21 @@ impl Host {
     }
 
     /// Opens a volume's stage in the directory `purpose`.
-    pub(crate) fn stage(&self, purpose: &str, name: &str, volume: &Volume) -> io::Result<Stage> {
+    pub(crate) fn stage(&self, purpose: &str, name: &str, volume: &Volume) -> Result<Stage> {
         let marker = format!("{} {}", clock::boot(), volume.identity);
         let source = (volume.directory.clone(), self.ids()?);
-        Stage::open(self.beside_volumes(purpose)?.join(name), source, marker)
+        Ok(Stage::open(
+            self.beside_volumes(purpose)?.join(name),
+            source,
+            marker,
+        )?)
     }
 
     /// Returns the running containers that can write to any of the volumes.
     pub(crate) fn writers(
         &self,
         volumes: impl IntoIterator<Item = impl AsRef<str>>,
-    ) -> io::Result<Vec<Writer>> {
+    ) -> Result<Vec<Writer>> {
         let mut all = Vec::new();
         for volume in volumes {
             let mut own = self.writers_of(volume.as_ref(), &all)?;
@@ -109,7 +114,7 @@ impl Host {
     }
 
     /// The same for one volume. `known` saves requests.
-    pub(crate) fn writers_of(&self, volume: &str, known: &[Writer]) -> io::Result<Vec<Writer>> {
+    pub(crate) fn writers_of(&self, volume: &str, known: &[Writer]) -> Result<Vec<Writer>> {
         let volumes = self.mount_point()?.ancestors().nth(2);
         let directory = volumes.unwrap_or(Path::new("/")).join(volume);
         self.engine.writers(volume, &directory, known)
@@ -119,8 +124,8 @@ impl Host {
     pub(crate) fn while_stopped<T>(
         &self,
         writers: &[Writer],
-        work: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         let writers = || writers.iter().filter(|it| it.can_restart);
         let mut stopped = self.stopped.lock();
         stopped.extend(writers().map(|it| it.id.clone()));
@@ -132,7 +137,7 @@ impl Host {
     }
 
     /// Starts the containers that this keeper or an earlier one has stopped, unless a copy still needs them stopped.
-    pub(crate) fn start_stopped(&self) -> io::Result<()> {
+    pub(crate) fn start_stopped(&self) -> Result<()> {
         let Some(mut stopped) = self.stopped.try_lock().filter(|it| !it.is_empty()) else {
             return Ok(());
         };
@@ -141,7 +146,8 @@ impl Host {
             let started = self.engine.order(id, "start");
             started.map_err(|error| result = Err(error)).is_err()
         });
-        files::save(&own_file(STOPPED), &*stopped).and(result)
+        files::save(&own_file(STOPPED), &*stopped)?;
+        result
     }
 
     /// Returns true while containers are stopped for a copy.
@@ -161,13 +167,12 @@ impl Host {
         });
     }
 
-    fn mount_point(&self) -> io::Result<&Path> {
+    fn mount_point(&self) -> Result<&Path> {
         if let Some(known) = self.mount_point.get() {
             return Ok(known);
         }
         let found = self.engine.mount_point(&self.own_volume)?;
-        let foreign = || io::Error::other("another engine listens at /var/run/docker.sock");
-        let found = found.ok_or_else(foreign)?;
+        let found = found.ok_or(Error::ForeignEngine)?;
         Ok(self.mount_point.get_or_init(|| found))
     }
 }

@@ -14,6 +14,7 @@ use flotilla_switch_protocol::lease::{Holder, RENEWAL_INTERVAL, SILENCE};
 use parking_lot::Mutex;
 
 use crate::context::{Context, spawn};
+use crate::error::{Error, Result};
 use crate::host::engine::Writer;
 use crate::host::freezer::{self, Reason};
 use crate::host::{clock, files, own_file};
@@ -70,14 +71,14 @@ impl Fence {
     }
 
     /// Adds or removes a lease. It is on disk before anything relies on it.
-    fn set(&self, volume: &str, epoch: Option<u64>) -> io::Result<()> {
+    fn set(&self, volume: &str, epoch: Option<u64>) -> Result<()> {
         let _saving = self.saving.lock();
         let leases = self.leases().into_iter();
         let mut epochs: BTreeMap<_, _> = leases.map(|(name, it)| (name, it.epoch)).collect();
         let Some(epoch) = epoch else {
             self.leases.lock().remove(volume);
             epochs.remove(volume);
-            return files::save(&own_file(EPOCHS), &epochs);
+            return Ok(files::save(&own_file(EPOCHS), &epochs)?);
         };
         epochs.insert(volume.to_owned(), epoch);
         files::save(&own_file(EPOCHS), &epochs)?;
@@ -152,7 +153,7 @@ pub(crate) fn watch_writers(context: &Context) {
     }
 }
 
-fn refresh(context: &Context, volume: &str) -> io::Result<()> {
+fn refresh(context: &Context, volume: &str) -> Result<()> {
     let (fence, configuration) = (&context.fence, context.configuration());
     let is_superseded = configuration.superseded.contains(volume);
     let wanted = configuration.primaries.get(volume).and_then(|it| it.epoch);
@@ -253,15 +254,18 @@ fn exchange(
     node: &str,
     kept: &mut Option<Link>,
     requests: Vec<(String, u64, Option<u64>)>,
-) -> io::Result<Vec<bool>> {
+) -> Result<Vec<bool>> {
     let peer = context.peer(node)?;
     let mut link = kept
         .take()
         .map_or_else(|| Link::connect(&context.identity, &peer), Ok)?;
     link.set_timeout(TIMEOUT)?;
-    let silent = |error| io::Error::other(format!("node {} does not respond: {error}", peer.name));
+    let silent = |source| Error::SilentPeer {
+        node: peer.name.clone(),
+        source,
+    };
     link.send(&Request::Leases(requests)).map_err(silent)?;
-    let grants = link.response().map_err(silent)?.map_err(io::Error::other)?;
+    let grants = link.response().map_err(silent)?.map_err(Error::Reported)?;
     *kept = Some(link);
     Ok(grants)
 }

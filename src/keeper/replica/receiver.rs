@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::time::Duration;
 
 use super::store::{Offer, Store, Transaction};
+use crate::error::{Error, Result};
 use crate::host::clock;
 use crate::link::Link;
 use crate::tree::frame;
@@ -19,15 +20,12 @@ pub(crate) fn receive(
     link: &mut Link,
     offers: &[Offer],
     is_expected: impl Fn(&str, u64) -> bool,
-) -> io::Result<()> {
+) -> Result<()> {
     let check = || match offers
         .iter()
         .find(|it| !is_expected(&it.volume, it.pairing))
     {
-        Some(offer) => Err(io::Error::other(format!(
-            "it does not expect volume {}",
-            offer.volume
-        ))),
+        Some(offer) => Err(Error::UnexpectedVolume(offer.volume.clone())),
         None => Ok(()),
     };
     let result = check().and_then(|()| {
@@ -36,15 +34,13 @@ pub(crate) fn receive(
         check()?;
         transfer(transaction, link)
     });
-    link.respond(
-        &result
-            .as_ref()
-            .map(drop)
-            .map_err(|it| io::Error::other(it.to_string())),
-    )?;
     match result {
-        Ok(transaction) => transaction.apply(),
+        Ok(transaction) => {
+            link.respond(&())?;
+            transaction.apply()
+        }
         Err(error) => {
+            link.refuse(&error)?;
             link.set_timeout(LINGER)?;
             let _ = io::copy(&mut link.take(16 << 20), &mut io::sink());
             Err(error)
@@ -52,14 +48,14 @@ pub(crate) fn receive(
     }
 }
 
-fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> io::Result<Transaction<'a>> {
+fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> Result<Transaction<'a>> {
     let digests = transaction.digests();
-    link.respond(&Ok(&digests))?;
+    link.respond(&digests)?;
     for number in 0..digests.len() {
         let wants_manifest: bool = frame::read(link)?;
         if wants_manifest {
             let mut manifest = File::open(transaction.manifest(number))?;
-            link.respond(&Ok(manifest.metadata()?.len()))?;
+            link.respond(&manifest.metadata()?.len())?;
             io::copy(&mut manifest, link)?;
             io::Write::flush(link)?;
         }

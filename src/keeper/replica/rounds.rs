@@ -9,9 +9,10 @@ use flotilla_switch_protocol::keeper::{Configuration, Primary, PrimaryStatus, Ro
 use parking_lot::Mutex;
 
 use super::sender;
-use super::store::{Offer, replaced};
+use super::store::Offer;
 use crate::capture::{Stages, capture};
 use crate::context::{Context, spawn};
+use crate::error::{Error, Result};
 use crate::host::clock;
 use crate::link::Link;
 
@@ -132,13 +133,13 @@ pub(crate) fn start_due(context: &Arc<Context>) -> io::Result<()> {
 }
 
 /// Copies the current content of volumes, with the rest of their groups.
-pub(crate) fn flush(context: &Context, volumes: &BTreeSet<String>) -> io::Result<()> {
+pub(crate) fn flush(context: &Context, volumes: &BTreeSet<String>) -> Result<()> {
     let configuration = context.configuration();
     if let Some(other) = volumes
         .iter()
         .find(|it| !configuration.primaries.contains_key(*it))
     {
-        return Err(io::Error::other(format!("volume {other} has no standby")));
+        return Err(Error::NoStandby(other.clone()));
     }
     let mut affected = groups(&configuration).filter(|it| it.keys().any(|it| volumes.contains(it)));
     affected.try_for_each(|group| run(context, &group).map(drop))
@@ -197,9 +198,9 @@ fn run_and_record(context: &Context, group: &Group) {
 
 /// Returns the delay after this many failures in a row. A pause that exceeded its budget is not repeated sooner than
 /// a successful one would be.
-fn retry_delay(error: &io::Error, failures: u32, interval: Duration) -> Duration {
-    let first = match error.kind() {
-        io::ErrorKind::QuotaExceeded => interval,
+fn retry_delay(error: &Error, failures: u32, interval: Duration) -> Duration {
+    let first = match error {
+        Error::OverBudget { .. } => interval,
         _ => RETRY_DELAY,
     };
     let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
@@ -208,7 +209,7 @@ fn retry_delay(error: &io::Error, failures: u32, interval: Duration) -> Duration
         .min(MAX_RETRY_DELAY.max(interval))
 }
 
-fn run(context: &Context, group: &Group) -> io::Result<Round> {
+fn run(context: &Context, group: &Group) -> Result<Round> {
     let host = &context.host;
     let _claim = context
         .stages
@@ -217,7 +218,7 @@ fn run(context: &Context, group: &Group) -> io::Result<Round> {
     for (name, primary) in group {
         let volume = host.volume(name)?;
         if (primary.identity.as_ref()).is_some_and(|it| *it != volume.identity) {
-            return Err(replaced(name));
+            return Err(Error::Recreated(name.clone()));
         }
         stages.insert(name.clone(), host.stage(STAGES, name, &volume)?);
         offers.push(Offer {
@@ -231,16 +232,17 @@ fn run(context: &Context, group: &Group) -> io::Result<Round> {
     // A volume that was removed during the copy would look like one whose files were deleted.
     for offer in &offers {
         if host.volume(&offer.volume)?.identity != offer.identity {
-            return Err(io::Error::other("the volume was replaced during the copy"));
+            return Err(Error::ReplacedDuringCopy);
         }
     }
     let standby = group.values().next().map_or("", |it| &it.standby);
     let peer = context.peer(standby)?;
     let mut link = Link::connect(&context.identity, &peer)?;
     let volumes: Vec<_> = offers.into_iter().zip(stages.values()).collect();
-    let sent = sender::send(&mut link, &volumes, captured.moment);
-    let sent = sent.unwrap_or_else(|error| Err(error.to_string()));
-    sent.map_err(|why| io::Error::other(format!("the copy to node {} failed: {why}", peer.name)))?;
+    sender::send(&mut link, &volumes, captured.moment).map_err(|error| Error::Transfer {
+        node: peer.name,
+        source: Box::new(error),
+    })?;
     Ok(Round {
         pause: captured.pause,
         sent_bytes: link.sent,

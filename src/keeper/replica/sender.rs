@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
 use super::store::Offer;
+use crate::error::{Error, Result};
 use crate::host::clock;
 use crate::link::{Link, Request};
 use crate::stage::Stage;
@@ -17,29 +18,22 @@ const BASE_DIGEST: &str = "base.digest";
 /// How long to wait for the reason after the standby has closed the connection.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends a generation whose content is from `moment`. The inner error is the standby's.
-pub(super) fn send(
-    link: &mut Link,
-    volumes: &[(Offer, &Stage)],
-    moment: Duration,
-) -> io::Result<Result<(), String>> {
+/// Sends a generation whose content is from `moment`.
+pub(super) fn send(link: &mut Link, volumes: &[(Offer, &Stage)], moment: Duration) -> Result<()> {
     let offers = volumes.iter().map(|(offer, _)| offer.clone());
     link.send(&Request::Generation(offers.collect()))?;
-    let digests: Vec<Option<Digest>> = match link.response()? {
-        Ok(digests) => digests,
-        Err(why) => return Ok(Err(why)),
-    };
+    let digests: Vec<Option<Digest>> = link.response()?.map_err(Error::Reported)?;
     let mut stages = volumes.iter().map(|(_, stage)| *stage).zip(digests);
     let sent = stages.try_for_each(|(stage, theirs)| send_one(link, stage, theirs));
     if let Err(error) = sent.and_then(|()| link.send(&clock::since(moment))) {
         link.set_timeout(REASON_TIMEOUT)?;
-        return link.response().map_err(|_| error);
+        return Err(match link.response::<()>() {
+            Ok(Err(why)) => Error::Reported(why),
+            Ok(Ok(())) | Err(_) => error.into(),
+        });
     }
-    let result = link.response()?;
-    if result.is_ok() {
-        volumes.iter().try_for_each(|(_, stage)| keep_base(stage))?;
-    }
-    Ok(result)
+    link.response::<()>()?.map_err(Error::Reported)?;
+    Ok(volumes.iter().try_for_each(|(_, stage)| keep_base(stage))?)
 }
 
 fn send_one(link: &mut Link, stage: &Stage, theirs: Option<Digest>) -> io::Result<()> {

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::context::{Claim, Claims};
+use crate::error::{Error, Result};
 use crate::host::files;
 use crate::tree::manifest::{Digest, Reader, Writer};
 use crate::tree::{IdMap, Space, TreeWriter, delta, remove_all};
@@ -30,15 +31,6 @@ const NEXT_MANIFEST: &str = "manifest.next";
 const JOURNAL: &str = "journal";
 const GENERATION: &str = "generation.json";
 const BUFFER_BYTES: usize = 256 << 10;
-
-/// Returns the error for a volume that is not the one from which its copy was made.
-pub(super) fn replaced(volume: &str) -> io::Error {
-    let why = format!(
-        "volume {volume} was created again on its node, so its copy is kept: use it with `flotilla volume promote \
-         {volume}`, or turn the replica off and on again"
-    );
-    io::Error::other(why)
-}
 
 /// A volume in a generation that a keeper begins to send.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -100,7 +92,7 @@ impl Store {
         &self,
         offers: &[Offer],
         sender: Option<TcpStream>,
-    ) -> io::Result<Transaction<'_>> {
+    ) -> Result<Transaction<'_>> {
         let claim = self.claim(offers.iter().map(|it| &*it.volume))?;
         let mut parts = Vec::new();
         for offer in offers {
@@ -114,7 +106,7 @@ impl Store {
                 .as_ref()
                 .is_some_and(|it| it.pairing == offer.pairing && it.identity != offer.identity)
             {
-                return Err(replaced(&offer.volume));
+                return Err(Error::Recreated(offer.volume.clone()));
             }
             if let Some(sender) = &sender {
                 let sender = sender.try_clone()?;
@@ -140,8 +132,8 @@ impl Store {
         &self,
         volume: &str,
         pairing: u64,
-        work: impl FnOnce(&Path) -> io::Result<T>,
-    ) -> io::Result<Option<T>> {
+        work: impl FnOnce(&Path) -> Result<T>,
+    ) -> Result<Option<T>> {
         let _claim = self.claim([volume])?;
         let generation = self.generations.lock().get(volume).cloned().flatten();
         if generation.is_none_or(|it| it.pairing != pairing) {
@@ -152,7 +144,7 @@ impl Store {
     }
 
     /// Deletes a copy if `is_wanted` still returns true once nothing else uses it.
-    pub(crate) fn discard(&self, volume: &str, is_wanted: impl Fn() -> bool) -> io::Result<()> {
+    pub(crate) fn discard(&self, volume: &str, is_wanted: impl Fn() -> bool) -> Result<()> {
         if !self.generations.lock().contains_key(volume) {
             return Ok(());
         }
@@ -164,7 +156,7 @@ impl Store {
     }
 
     /// Applies the commits that an interrupted or failed transaction has left.
-    pub(crate) fn complete_commits(&self) -> io::Result<()> {
+    pub(crate) fn complete_commits(&self) -> Result<()> {
         for (file, commit) in self.commits() {
             let _claim = self.claims.take(commit.keys().cloned());
             if files::load(&file).as_ref() == Some(&commit) {
@@ -175,7 +167,7 @@ impl Store {
     }
 
     /// Takes copies for exclusive use, with all committed changes applied.
-    fn claim<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> io::Result<Claim<'_>> {
+    fn claim<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> Result<Claim<'_>> {
         let volumes: Vec<_> = volumes.into_iter().map(str::to_owned).collect();
         loop {
             for sender in volumes
@@ -206,7 +198,7 @@ impl Store {
             })
     }
 
-    fn apply(&self, file: &Path, commit: &Commit) -> io::Result<()> {
+    fn apply(&self, file: &Path, commit: &Commit) -> Result<()> {
         for (volume, generation) in commit {
             let path = self.path(volume);
             if path.join(JOURNAL).exists() {
@@ -225,7 +217,7 @@ impl Store {
             files::save(&path.join(GENERATION), generation)?;
         }
         fs::remove_file(file)?;
-        files::sync_parent(file)
+        Ok(files::sync_parent(file)?)
     }
 
     fn publish(&self, commit: Commit) {
@@ -233,7 +225,7 @@ impl Store {
         self.generations.lock().extend(generations);
     }
 
-    fn delete(&self, volume: &str) -> io::Result<()> {
+    fn delete(&self, volume: &str) -> Result<()> {
         let path = self.path(volume);
         if path.exists() {
             remove_all(&path.join(GENERATION))?;
@@ -279,7 +271,7 @@ impl Transaction<'_> {
     }
 
     /// Receives the changes of one volume. A first copy needs no journal, since there is nothing to damage.
-    pub(crate) fn receive(&mut self, number: usize, input: &mut impl Read) -> io::Result<()> {
+    pub(crate) fn receive(&mut self, number: usize, input: &mut impl Read) -> Result<()> {
         let part = &mut self.parts[number];
         let path = self.store.path(&part.offer.volume);
         if part.before.is_none() {
@@ -313,7 +305,7 @@ impl Transaction<'_> {
     }
 
     /// Makes the generation durable. Its content is from the time `taken`.
-    pub(crate) fn commit(&mut self, taken: Duration) -> io::Result<()> {
+    pub(crate) fn commit(&mut self, taken: Duration) -> Result<()> {
         let (store, mut commit) = (self.store, Commit::new());
         for Part {
             offer,
@@ -335,12 +327,15 @@ impl Transaction<'_> {
             let generation = Generation {
                 pairing: offer.pairing,
                 identity: offer.identity.clone(),
-                digest: after.ok_or(io::ErrorKind::UnexpectedEof)?,
+                digest: after.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?,
                 taken,
             };
             commit.insert(offer.volume.clone(), generation);
         }
-        let first = commit.keys().next().ok_or(io::ErrorKind::InvalidInput)?;
+        let first = commit
+            .keys()
+            .next()
+            .ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
         let file = store.directory.join(format!("commits/{first}.json"));
         fs::create_dir_all(store.directory.join("commits"))?;
         files::sync_parent(&store.directory.join("commits"))?;
@@ -350,11 +345,11 @@ impl Transaction<'_> {
             store.publish(commit.clone());
             self.committed = Some((file, commit));
         }
-        saved
+        Ok(saved?)
     }
 
     /// Applies the committed generation to the copies.
-    pub(crate) fn apply(self) -> io::Result<()> {
+    pub(crate) fn apply(self) -> Result<()> {
         let committed = self.committed.as_ref();
         committed.map_or(Ok(()), |(file, commit)| self.store.apply(file, commit))
     }

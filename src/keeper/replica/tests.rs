@@ -40,7 +40,7 @@ fn changes(fixture: &mut Fixture, standby: &Path) -> Vec<u8> {
     bytes
 }
 
-fn deliver(store: &Store, mut bytes: &[u8]) -> std::io::Result<()> {
+fn deliver(store: &Store, mut bytes: &[u8]) -> crate::error::Result<()> {
     let mut transaction = store.begin(&offer("first"), None)?;
     transaction.receive(0, &mut bytes)?;
     transaction.commit(Duration::ZERO)?;
