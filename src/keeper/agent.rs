@@ -57,14 +57,15 @@ impl Agent for Keeper {
         );
         thread::Builder::new().spawn(move || {
             let result = lock.lock().and_then(|()| {
+                let fence = fence::Fence::open(&Arc::clone(&shared.lock()));
                 let context = Context {
                     seed,
                     identity,
                     host: Host::open(volume),
                     configuration: shared,
                     problem: Mutex::default(),
-                    fence: fence::Fence::open(),
-                    grants: crate::replica::grants::Grants::open(),
+                    fence,
+                    grants: crate::replica::grants::Grantor::open(),
                     rounds: rounds::Rounds::default(),
                     jobs: jobs::Jobs::default(),
                     store: OnceLock::new(),
@@ -155,7 +156,7 @@ fn delete_leftovers(context: &Context) -> Result<()> {
         })?;
     }
     for purpose in [rounds::STAGES, backup::STAGES, backup::RESTORED] {
-        for name in files::names_in(&own_file(purpose)) {
+        for name in files::names_in(&own_file(purpose))? {
             let path = format!("{purpose}/{name}");
             let (claim, wanted) = (
                 context.stages.try_take(path.clone()),
@@ -177,7 +178,8 @@ fn delete_leftovers(context: &Context) -> Result<()> {
 /// Returns the private key, and creates it at the first start.
 fn seed() -> io::Result<[u8; 32]> {
     let file = own_file("key.json");
-    if let Some(seed) = files::load(&file) {
+    // A lost key costs nothing: the leader gives the new one to the other nodes.
+    if let Ok(Some(seed)) = files::load(&file) {
         return Ok(seed);
     }
     let mut seed = [0; 32];

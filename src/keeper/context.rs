@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::host::Host;
 use crate::jobs::Jobs;
 use crate::replica::fence::Fence;
-use crate::replica::grants::Grants;
+use crate::replica::grants::Grantor;
 use crate::replica::rounds::Rounds;
 use crate::replica::store::Store;
 
@@ -26,7 +26,7 @@ pub(crate) struct Context {
     pub(crate) configuration: Arc<Mutex<Arc<Configuration>>>,
     pub(crate) problem: Mutex<Option<String>>,
     pub(crate) fence: Fence,
-    pub(crate) grants: Grants,
+    pub(crate) grants: Grantor,
     pub(crate) rounds: Rounds,
     pub(crate) jobs: Jobs,
     pub(crate) store: OnceLock<Store>,
@@ -50,7 +50,8 @@ impl Context {
             return Ok(store);
         }
         let (directory, ids) = (self.host.beside_volumes("")?, self.host.ids()?);
-        Ok(self.store.get_or_init(|| Store::open(directory, ids)))
+        let opened = Store::open(directory, ids)?;
+        Ok(self.store.get_or_init(|| opened))
     }
 }
 

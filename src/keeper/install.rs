@@ -38,7 +38,7 @@ fn install_copy(context: &Context, installation: &Installation, pairing: u64) ->
     context.store()?.consume(volume, pairing, |copy| {
         if copy.join(TREE).exists() {
             let target = files::of_host(engine.ensure_volume(volume, labels)?);
-            if !is_empty(&target) {
+            if !is_empty(&target)? {
                 let writer = context.host.writers([volume])?.pop();
                 check_unused(volume, writer.map(|it| it.name))?;
                 let name = format!("{volume}.superseded-{}", clock::wall().as_secs());
@@ -51,7 +51,7 @@ fn install_copy(context: &Context, installation: &Installation, pairing: u64) ->
         fs::create_dir_all(own_file(INSTALLED))?;
         Ok(files::save(&record, &pairing)?)
     })?;
-    match files::load(&record) == Some(pairing) {
+    match files::load(&record)? == Some(pairing) {
         true => Ok(()),
         false => Err(Error::CopyGone),
     }
@@ -64,7 +64,7 @@ fn install_restored(
     overwrite: bool,
 ) -> Result<()> {
     let (tree, record) = (directory.join(TREE), directory.join(INODE));
-    let inode = match files::load(&record) {
+    let inode = match files::load(&record)? {
         Some(inode) => inode,
         None => fs::metadata(&tree)?.ino(),
     };
@@ -74,7 +74,7 @@ fn install_restored(
         return Ok(());
     }
     check_unused(volume, context.host.engine.any_user(volume)?)?;
-    match (is_empty(&target), overwrite) {
+    match (is_empty(&target)?, overwrite) {
         (true, _) => fs::rename(&tree, &target)?,
         (false, true) => renameat_with(CWD, &tree, CWD, &target, RenameFlags::EXCHANGE)
             .map_err(io::Error::from)?,
@@ -94,6 +94,6 @@ fn check_unused(volume: &str, user: Option<String>) -> Result<()> {
     }
 }
 
-fn is_empty(directory: &Path) -> bool {
-    fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none())
+fn is_empty(directory: &Path) -> io::Result<bool> {
+    Ok(files::names_in(directory)?.is_empty())
 }

@@ -6,6 +6,8 @@
 //!                               └── restic ──▶ repository ── restore ──────────────┘
 //! ```
 //!
+//! It carries out the decisions of [`flotilla_keeper_decisions`].
+//!
 //! | module | subject |
 //! | --- | --- |
 //! | `tree` | Directory trees: manifests, scans and differences |

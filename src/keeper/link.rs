@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_agent::identity::{Identity, peer_key};
+use flotilla_keeper_decisions::leases;
 use flotilla_switch_protocol::agent::PublicKey;
 use flotilla_switch_protocol::keeper::{PORT, Peer};
 use rustix::net::sockopt;
@@ -32,8 +33,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A request. Keepers of different versions exchange these, so variants are only appended.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Renews leases: each has a volume, its pairing and its epoch. The response has a boolean for each.
-    Leases(Vec<(String, u64, Option<u64>)>),
+    /// Renews leases. The response has a boolean for each.
+    Leases(Vec<leases::Request>),
     /// Begins to send a generation of volumes.
     Generation(Vec<Offer>),
     /// Uses the repository in the other node's directory.

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use flotilla_switch_protocol::keeper::{Configuration, PORT, Standby};
+use flotilla_keeper_decisions::grants::may_update;
+use flotilla_switch_protocol::keeper::{Configuration, PORT};
 
 use crate::backup::remote;
 use crate::context::{Context, spawn};
@@ -67,18 +68,12 @@ fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> Result<()> {
         let node = sender(&context.configuration())?;
         match request {
             Request::Leases(leases) => {
-                let grant = |(volume, pairing, epoch): &(String, u64, Option<u64>)| {
-                    context
-                        .grants
-                        .request(context, &node, volume, *pairing, *epoch)
-                };
+                let grant = |request| context.grants.request(context, &node, request);
                 link.respond(&Vec::from_iter(leases.iter().map(grant)))?;
             }
             Request::Generation(offers) => {
                 let is_expected = |volume: &str, pairing| {
-                    let configuration = context.configuration();
-                    standby_of(&configuration, &node, volume, pairing)
-                        .is_some_and(|it| it.seal.is_none())
+                    may_update(&context.configuration(), &node, volume, pairing)
                 };
                 return receiver::receive(context.store()?, &mut link, &offers, is_expected);
             }
@@ -88,15 +83,4 @@ fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> Result<()> {
             }
         }
     }
-}
-
-/// Returns the configuration of a standby copy, if `node` is its primary under this pairing.
-pub(crate) fn standby_of<'a>(
-    configuration: &'a Configuration,
-    node: &str,
-    volume: &str,
-    pairing: u64,
-) -> Option<&'a Standby> {
-    let standby = configuration.standbys.get(volume);
-    standby.filter(|it| it.primary == node && it.pairing == pairing)
 }

@@ -107,7 +107,7 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
         Job::Restore(..) => {
             let _claim = context.stages.take([format!("{RESTORED}/{id}")]);
             let directory = context.host.beside_volumes(RESTORED)?.join(id);
-            if let Some(outcome) = files::load(&directory.join(COMPLETE)) {
+            if let Ok(Some(outcome)) = files::load(&directory.join(COMPLETE)) {
                 return Ok(outcome);
             }
             remove_all(&directory)?;
@@ -245,7 +245,7 @@ fn execute<'a>(order: &'a Order, storage: &Arc<dyn Storage>) -> io::Result<Outco
         }
         (Job::SaveState(repository, prefix, retention), _) => {
             let inbox = own_file(INBOX);
-            let parts = files::names_in(&inbox)
+            let parts = files::names_in(&inbox)?
                 .into_iter()
                 .filter(|it| it.starts_with(prefix));
             let parts: Vec<_> = parts.map(|name| inbox.join(name)).collect();

@@ -38,9 +38,10 @@ fn resolve(root: &Path, path: &Path) -> PathBuf {
     }
 }
 
-/// Reads a JSON file. Returns `None` if it is missing or damaged.
-pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+/// Reads a JSON file. Returns `None` if it does not exist.
+pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let parsed = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    unless_missing(parsed).map_err(|error| unreadable(path, &error))
 }
 
 /// Replaces a JSON file. The new content survives a power cut.
@@ -83,13 +84,30 @@ pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the names in a directory, which may be missing.
-pub(crate) fn names_in(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut names: Vec<_> = entries
-        .filter_map(|it| it.file_name().into_string().ok())
-        .collect();
+pub(crate) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    let listed = fs::read_dir(directory).and_then(|entries| {
+        let names = entries.map(|it| Ok(it?.file_name().display().to_string()));
+        names.collect::<io::Result<Vec<_>>>()
+    });
+    let listed = unless_missing(listed).map_err(|error| unreadable(directory, &error))?;
+    let mut names = listed.unwrap_or_default();
     names.sort();
-    names
+    Ok(names)
+}
+
+/// Turns the error for a missing file into `None`.
+pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(
+        error.kind(),
+        format!("cannot read {}: {error}", path.display()),
+    )
 }
 
 #[cfg(test)]
@@ -120,7 +138,18 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for value in [vec![1, 2, 3], vec![4]] {
             save_volatile(file.path(), &value).unwrap();
-            assert_eq!(load(file.path()), Some(value));
+            assert_eq!(load(file.path()).unwrap(), Some(value));
         }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_not_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
+        assert_eq!(load::<u8>(&file).unwrap(), None);
+        assert!(names_in(&file).unwrap().is_empty());
+        fs::write(&file, "").unwrap();
+        assert!(load::<u8>(&file).is_err() && load::<u8>(directory.path()).is_err());
+        assert!(names_in(&file).is_err());
     }
 }

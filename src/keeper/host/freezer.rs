@@ -49,7 +49,7 @@ impl Freezer {
     /// Ends the pauses of an earlier keeper, and takes over its fences.
     pub(crate) fn open(file: PathBuf) -> Self {
         let freezer = Self {
-            frozen: Mutex::new(files::load(&file).unwrap_or_default()),
+            frozen: Mutex::new(files::load(&file).ok().flatten().unwrap_or_default()),
             file,
         };
         drop(freezer.end_pauses());

@@ -53,7 +53,12 @@ impl Host {
             freezer: Freezer::open(own_file("frozen.json")),
             own_volume,
             mount_point: OnceLock::new(),
-            stopped: Mutex::new(files::load(&own_file(STOPPED)).unwrap_or_default()),
+            stopped: Mutex::new(
+                files::load(&own_file(STOPPED))
+                    .ok()
+                    .flatten()
+                    .unwrap_or_default(),
+            ),
         }
     }
 
@@ -158,7 +163,10 @@ impl Host {
     /// Resumes all containers that a copy holds, because the process is about to exit.
     pub(crate) fn release_writers(&self) {
         std::mem::forget(self.freezer.end_pauses());
-        let stopped: Vec<String> = files::load(&own_file(STOPPED)).unwrap_or_default();
+        let stopped: Vec<String> = files::load(&own_file(STOPPED))
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         // A start would do nothing while the stop is in progress. The engine completes these even if the keeper is killed.
         thread::scope(|scope| {
             for id in &stopped {

@@ -60,12 +60,15 @@ impl Rounds {
         let volumes = configuration
             .primaries
             .keys()
-            .chain(leases.keys())
+            .chain(leases.holders().keys())
             .chain(&fenced);
         let status = |volume: &String| {
-            let (state, contact) = (states.get(volume), context.fence.contact(volume));
+            let (state, contact) = (states.get(volume), leases.contact(volume).cloned());
             let status = PrimaryStatus {
-                lease: leases.get(volume).map(|it| (it.epoch, it.silence(now))),
+                lease: leases
+                    .holders()
+                    .get(volume)
+                    .map(|it| (it.epoch, it.silence(now))),
                 error: contact
                     .and_then(Result::err)
                     .or_else(|| state?.error.clone()),
@@ -106,11 +109,12 @@ pub(crate) fn start_due(context: &Arc<Context>) -> io::Result<()> {
     let running = states.values().filter(|it| it.is_running);
     let running: BTreeSet<_> = running.filter_map(|it| it.group.keys().next()).collect();
     let free = MAX_CONCURRENCY.saturating_sub(running.len());
+    let leases = context.fence.leases();
     let due_at = |group: &Group| {
         let mut due = Duration::MAX;
         for volume in group.keys() {
             // There is no use in pausing writers for a standby that does not respond.
-            context.fence.contact(volume)?.ok()?;
+            leases.contact(volume)?.as_ref().ok()?;
             due = match states.get(volume) {
                 Some(state) if state.is_running => return None,
                 Some(state) if is_same(&state.group, group) => due.min(state.due),

@@ -16,6 +16,7 @@ use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flotilla_keeper_decisions::copies::Generation;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -41,16 +42,6 @@ pub(crate) struct Offer {
     pub(crate) identity: String,
 }
 
-/// The description of a complete copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Generation {
-    pub(crate) pairing: u64,
-    pub(crate) identity: String,
-    digest: Digest,
-    /// When the volume had this content, since 1970 on this node's clock.
-    pub(crate) taken: Duration,
-}
-
 type Commit = BTreeMap<String, Generation>;
 
 /// The copies of a node.
@@ -65,7 +56,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) fn open(directory: PathBuf, ids: IdMap) -> Self {
+    pub(crate) fn open(directory: PathBuf, ids: IdMap) -> Result<Self> {
         let store = Self {
             directory,
             ids,
@@ -73,14 +64,14 @@ impl Store {
             claims: Claims::default(),
             senders: Mutex::default(),
         };
-        for volume in files::names_in(&store.directory.join("copies")) {
-            let generation = files::load(&store.path(&volume).join(GENERATION));
+        for volume in files::names_in(&store.directory.join("copies"))? {
+            let generation = files::load(&store.path(&volume).join(GENERATION))?;
             store.generations.lock().insert(volume, generation);
         }
-        store
-            .commits()
-            .for_each(|(_, commit)| store.publish(commit));
-        store
+        for (_, commit) in store.commits()? {
+            store.publish(commit);
+        }
+        Ok(store)
     }
 
     pub(crate) fn generations(&self) -> BTreeMap<String, Option<Generation>> {
@@ -157,9 +148,9 @@ impl Store {
 
     /// Applies the commits that an interrupted or failed transaction has left.
     pub(crate) fn complete_commits(&self) -> Result<()> {
-        for (file, commit) in self.commits() {
+        for (file, commit) in self.commits()? {
             let _claim = self.claims.take(commit.keys().cloned());
-            if files::load(&file).as_ref() == Some(&commit) {
+            if files::load(&file)?.as_ref() == Some(&commit) {
                 self.apply(&file, &commit)?;
             }
         }
@@ -178,7 +169,7 @@ impl Store {
                 let _ = sender.shutdown(Shutdown::Both);
             }
             let claim = self.claims.take(volumes.iter().cloned());
-            let mut commits = self.commits();
+            let mut commits = self.commits()?.into_iter();
             if !commits.any(|(_, commit)| volumes.iter().any(|it| commit.contains_key(it))) {
                 return Ok(claim);
             }
@@ -187,15 +178,16 @@ impl Store {
         }
     }
 
-    fn commits(&self) -> impl Iterator<Item = (PathBuf, Commit)> {
-        let directory = self.directory.join("commits");
-        let names = files::names_in(&directory).into_iter();
-        names
+    fn commits(&self) -> Result<Vec<(PathBuf, Commit)>> {
+        let (directory, mut all) = (self.directory.join("commits"), Vec::new());
+        for name in files::names_in(&directory)?
+            .iter()
             .filter(|it| it.ends_with(".json"))
-            .filter_map(move |name| {
-                let file = directory.join(name);
-                files::load(&file).map(|commit| (file, commit))
-            })
+        {
+            let file = directory.join(name);
+            all.extend(files::load(&file)?.map(|commit| (file, commit)));
+        }
+        Ok(all)
     }
 
     fn apply(&self, file: &Path, commit: &Commit) -> Result<()> {

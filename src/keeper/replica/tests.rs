@@ -24,7 +24,7 @@ fn offer(identity: &str) -> [Offer; 1] {
 }
 
 fn open(directory: &Path) -> Store {
-    let store = Store::open(directory.to_owned(), IdMap::default());
+    let store = Store::open(directory.to_owned(), IdMap::default()).unwrap();
     store.complete_commits().unwrap();
     store
 }
@@ -156,7 +156,7 @@ fn a_stored_journal_is_applied() {
     }
     let own = fs::metadata(standby).unwrap();
     let (user, group) = (own.uid(), own.gid());
-    let store = Store::open(standby.to_owned(), IdMap { user, group });
+    let store = Store::open(standby.to_owned(), IdMap { user, group }).unwrap();
     store.complete_commits().unwrap();
     assert_eq!(store.generations()["data"].as_ref().unwrap().pairing, 1);
     let read = |name| fs::read_to_string(copy.join(TREE).join(name)).unwrap();
@@ -181,7 +181,7 @@ fn a_released_copy_is_complete_and_can_be_promoted() {
         tar.args(["--no-same-owner", "-xf", archive]);
         assert!(tar.current_dir(&directory).status().unwrap().success());
     }
-    let store = Store::open(directory.path().to_owned(), IdMap::default());
+    let store = Store::open(directory.path().to_owned(), IdMap::default()).unwrap();
     store.complete_commits().unwrap();
     let pairing = store.generations()["data"].as_ref().unwrap().pairing;
     let numbers = String::from_iter((1..=20_000).map(|number| format!("{number}\n")));

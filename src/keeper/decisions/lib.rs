@@ -1,0 +1,16 @@
+//! The decisions of the keeper. They take its configuration, the time and what it has observed, and return what to do.
+//! The keeper carries them out on a host, and the simulation on simulated hosts. See `docs/architecture/volumes.md`.
+//!
+//! | module | decides |
+//! | --- | --- |
+//! | [`leases`] | whose writers are frozen or killed, on the volume's node |
+//! | [`grants`] | which leases are granted, on the standby |
+//! | [`copies`] | what is known about a standby copy |
+//!
+//! A time called `now` is the time since the host's boot, and one called `wall` is the time since 1970.
+
+pub mod copies;
+pub mod grants;
+pub mod leases;
+#[cfg(test)]
+mod testing;
