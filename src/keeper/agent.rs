@@ -16,7 +16,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, spawn};
 use crate::error::Result;
-use crate::host::{Host, files, own_file};
+use crate::host::{Host, clock, files, own_file};
 use crate::replica::{fence, rounds};
 use crate::tree::remove_all;
 use crate::{backup, jobs, server};
@@ -66,8 +66,9 @@ impl Agent for Keeper {
                     problem: Mutex::default(),
                     fence,
                     grants: crate::replica::grants::Grantor::open(),
-                    rounds: rounds::Rounds::default(),
-                    jobs: jobs::Jobs::default(),
+                    rounds: Mutex::default(),
+                    unsent: Mutex::default(),
+                    jobs: Mutex::default(),
                     store: OnceLock::new(),
                     stages: Default::default(),
                 };
@@ -88,16 +89,18 @@ impl Agent for Keeper {
         let context = self.context.get()?;
         let (store, configuration) = (context.store.get(), context.configuration());
         let problem = context.problem.lock().clone();
+        let (leases, fenced) = (context.fence.leases(), context.host.freezer.fenced());
+        let rounds = context.rounds.lock().clone();
         // Without the store, an empty status would look like that of an idle keeper.
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
             problem,
-            holds_writers: context.rounds.is_any_running() || context.host.has_stopped(),
-            primaries: context.rounds.status(context, &configuration),
+            holds_writers: rounds.is_any_running() || context.host.has_stopped(),
+            primaries: rounds.status(&configuration, (&leases, &fenced), clock::monotonic()),
             copies: store.map_or_else(Default::default, |store| {
                 context.grants.status(&configuration, store.generations())
             }),
-            jobs: context.jobs.status(),
+            jobs: context.jobs.lock().results().clone(),
         })
     }
 

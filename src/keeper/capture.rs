@@ -22,7 +22,7 @@ use crate::tree::scan::SETTLING_TIME;
 /// The most passes beside the writers.
 const MAX_PASSES: usize = 4;
 /// No pause is attempted if the last pass took this many times the budget.
-const HOPELESS: u32 = 4;
+const MAX_OVERRUN: u32 = 4;
 /// No host compares more bytes in a second.
 const BYTES_PER_SECOND: f64 = 4e9;
 /// The limit for freezing the containers that a stop leaves running.
@@ -38,11 +38,13 @@ pub(crate) struct Capture {
     pub(crate) pause: Duration,
 }
 
-/// Captures volumes. If their options differ, a stop wins over a pause, and the smallest budget applies.
+/// Captures volumes. If their options differ, a stop wins over a pause, and the smallest budget applies. The time for
+/// which the writers are held is added to `held`, also after a failure.
 pub(crate) fn capture(
     host: &Host,
     stages: &mut Stages,
     options: &BTreeMap<&str, &Consistency>,
+    held: &mut Duration,
 ) -> Result<Capture> {
     let (mut budget, mut stops) = (None::<Duration>, false);
     for (volume, consistency) in options {
@@ -53,8 +55,8 @@ pub(crate) fn capture(
         }
     }
     let capture = match (stops, budget) {
-        (true, _) => with_stop(host, stages)?,
-        (false, Some(budget)) => with_pause(host, stages, budget)?,
+        (true, _) => with_stop(host, stages, held)?,
+        (false, Some(budget)) => with_pause(host, stages, budget, held)?,
         (false, None) => pass(stages, false)?.capture,
     };
     stages.values_mut().try_for_each(Stage::seal)?;
@@ -103,38 +105,58 @@ fn converge(stages: &mut Stages, budget: Duration) -> Result<Progress> {
 }
 
 /// Compares files. If that exceeds the budget and they can be cloned, tries again with clones.
-fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> Result<Capture> {
+fn with_pause(
+    host: &Host,
+    stages: &mut Stages,
+    budget: Duration,
+    held: &mut Duration,
+) -> Result<Capture> {
     let allow =
         |stages: &mut Stages, bytes| stages.values_mut().for_each(|it| it.allowance = bytes);
     let can_clone = stages.values().any(|it| it.can_clone);
     allow(stages, (budget.as_secs_f64() * BYTES_PER_SECOND) as u64);
-    let hopeless = if can_clone { 1 } else { HOPELESS };
-    match try_pause(host, stages, budget, hopeless) {
+    let max_overrun = if can_clone { 1 } else { MAX_OVERRUN };
+    match try_pause(host, stages, budget, max_overrun, held) {
         Err(Error::OverBudget { .. }) if can_clone => {
             allow(stages, 0);
-            try_pause(host, stages, budget, HOPELESS)
+            try_pause(host, stages, budget, MAX_OVERRUN, held)
         }
         result => result,
     }
 }
 
-fn try_pause(host: &Host, stages: &mut Stages, budget: Duration, hopeless: u32) -> Result<Capture> {
+fn try_pause(
+    host: &Host,
+    stages: &mut Stages,
+    budget: Duration,
+    max_overrun: u32,
+    held: &mut Duration,
+) -> Result<Capture> {
     let progress = converge(stages, budget)?;
     if progress.is_quiet {
         return Ok(progress.capture);
     }
     let writers = host.writers(stages.keys())?;
-    if !writers.is_empty() && progress.cost > budget.saturating_mul(hopeless) {
+    if !writers.is_empty() && progress.cost > budget.saturating_mul(max_overrun) {
         return Err(Error::OverBudget {
             needed: progress.cost,
             budget,
         });
     }
-    probes::wait_for_gap(&host.engine, &writers, budget.min(progress.cost * HOPELESS));
-    frozen_pass(host, stages, &writers, budget)
+    probes::wait_for_gap(
+        &host.engine,
+        &writers,
+        budget.min(progress.cost * MAX_OVERRUN),
+    );
+    let started = clock::monotonic();
+    let result = frozen_pass(host, stages, &writers, budget);
+    if !writers.is_empty() {
+        *held += clock::since(started).min(budget);
+    }
+    result
 }
 
-fn with_stop(host: &Host, stages: &mut Stages) -> Result<Capture> {
+fn with_stop(host: &Host, stages: &mut Stages, held: &mut Duration) -> Result<Capture> {
     let progress = converge(stages, Duration::ZERO)?;
     if progress.is_quiet {
         return Ok(progress.capture);
@@ -143,11 +165,12 @@ fn with_stop(host: &Host, stages: &mut Stages) -> Result<Capture> {
     let capture = host.while_stopped(&writers, || {
         let restarted = host.writers(stages.keys())?;
         frozen_pass(host, stages, &restarted, STOP_BUDGET)
-    })?;
-    Ok(Capture {
-        pause: clock::since(started),
-        ..capture
-    })
+    });
+    let pause = clock::since(started);
+    if !writers.is_empty() {
+        *held += pause;
+    }
+    Ok(Capture { pause, ..capture? })
 }
 
 fn frozen_pass(

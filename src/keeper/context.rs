@@ -6,15 +6,16 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 
 use flotilla_agent::identity::Identity;
+use flotilla_keeper_decisions::jobs::Jobs;
+use flotilla_keeper_decisions::rounds::Rounds;
 use flotilla_switch_protocol::keeper::{Configuration, Peer};
 use parking_lot::{Condvar, Mutex};
 
 use crate::error::{Error, Result};
 use crate::host::Host;
-use crate::jobs::Jobs;
 use crate::replica::fence::Fence;
 use crate::replica::grants::Grantor;
-use crate::replica::rounds::Rounds;
+use crate::replica::rounds::Captured;
 use crate::replica::store::Store;
 
 /// The keeper's state.
@@ -27,8 +28,10 @@ pub(crate) struct Context {
     pub(crate) problem: Mutex<Option<String>>,
     pub(crate) fence: Fence,
     pub(crate) grants: Grantor,
-    pub(crate) rounds: Rounds,
-    pub(crate) jobs: Jobs,
+    pub(crate) rounds: Mutex<Rounds>,
+    /// The captures that their standbys have not accepted.
+    pub(crate) unsent: Mutex<Vec<Captured>>,
+    pub(crate) jobs: Mutex<Jobs>,
     pub(crate) store: OnceLock<Store>,
     /// The stages in use, by path in the keeper's volume.
     pub(crate) stages: Claims,

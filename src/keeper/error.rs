@@ -67,6 +67,8 @@ pub(crate) enum Error {
     UnexpectedVolume(String),
     #[error("the copy to node {node} failed: {source}")]
     Transfer { node: String, source: Box<Self> },
+    #[error("the staged copy is gone, so the next round makes a new one")]
+    CaptureGone,
 
     #[error("the standby copy is gone")]
     CopyGone,

@@ -29,6 +29,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_agent::identity::Identity;
+use flotilla_keeper_decisions::jobs;
 use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Repository, Source};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -41,7 +42,6 @@ use crate::capture::{Stages, capture};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::host::{clock, files, own_file};
-use crate::jobs;
 use crate::replica::store::TREE;
 use crate::tree::{IdMap, remove_all};
 
@@ -139,7 +139,12 @@ fn stage(
         identities.push(volume.identity);
     }
     let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));
-    let captured = capture(host, &mut stages, &options.collect())?;
+    let captured = capture(
+        host,
+        &mut stages,
+        &options.collect(),
+        &mut Duration::default(),
+    )?;
     let time = clock::wall().saturating_sub(clock::since(captured.moment));
     let staged = stages
         .into_iter()

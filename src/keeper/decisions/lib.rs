@@ -5,12 +5,16 @@
 //! | --- | --- |
 //! | [`leases`] | whose writers are frozen or killed, on the volume's node |
 //! | [`grants`] | which leases are granted, on the standby |
+//! | [`rounds`] | when volumes are copied to their standby, and when a failed copy is retried |
+//! | [`jobs`] | which jobs start |
 //! | [`copies`] | what is known about a standby copy |
 //!
 //! A time called `now` is the time since the host's boot, and one called `wall` is the time since 1970.
 
 pub mod copies;
 pub mod grants;
+pub mod jobs;
 pub mod leases;
+pub mod rounds;
 #[cfg(test)]
 mod testing;

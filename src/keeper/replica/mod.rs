@@ -2,7 +2,7 @@
 //!
 //! | on the volume's node | on the standby | subject |
 //! | --- | --- | --- |
-//! | `rounds` | | when a copy is due |
+//! | `rounds` | | the capture and the transfer of a group of volumes |
 //! | `sender` | `receiver`, `store` | a generation: the content of volumes at one moment |
 //! | `fence` | `grants` | the [lease](flotilla_switch_protocol::lease) |
 //!
