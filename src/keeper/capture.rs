@@ -17,7 +17,7 @@ use crate::host::engine::Writer;
 use crate::host::freezer::Reason;
 use crate::host::{Host, clock, probes};
 use crate::stage::Stage;
-use crate::tree::scan::SETTLING_TIME;
+use crate::tree::trust::{SETTLING_TIME, Trust};
 
 /// The most passes beside the writers.
 const MAX_PASSES: usize = 4;
@@ -57,7 +57,7 @@ pub(crate) fn capture(
     let capture = match (stops, budget) {
         (true, _) => with_stop(host, stages, held)?,
         (false, Some(budget)) => with_pause(host, stages, budget, held)?,
-        (false, None) => pass(stages, false)?.capture,
+        (false, None) => pass(host, stages, false)?.capture,
     };
     stages.values_mut().try_for_each(Stage::seal)?;
     Ok(capture)
@@ -71,10 +71,14 @@ struct Progress {
     cost: Duration,
 }
 
-fn pass(stages: &mut Stages, is_paused: bool) -> Result<Progress> {
+fn pass(host: &Host, stages: &mut Stages, is_paused: bool) -> Result<Progress> {
+    let trust = match is_paused {
+        true => Trust::since(clock::wall()),
+        false => host.trust(stages.keys())?,
+    };
     let (moment, mut changes, mut flushing) = (clock::monotonic(), 0, Duration::ZERO);
     for stage in stages.values_mut() {
-        let findings = stage.update(is_paused)?;
+        let findings = stage.update(is_paused, &trust)?;
         changes += findings.changes;
         flushing += findings.flushing;
     }
@@ -89,14 +93,14 @@ fn pass(stages: &mut Stages, is_paused: bool) -> Result<Progress> {
 }
 
 /// Makes passes beside the writers for as long as that shortens the pause.
-fn converge(stages: &mut Stages, budget: Duration) -> Result<Progress> {
-    let mut last = pass(stages, false)?;
+fn converge(host: &Host, stages: &mut Stages, budget: Duration) -> Result<Progress> {
+    let mut last = pass(host, stages, false)?;
     for _ in 1..MAX_PASSES {
         if last.is_quiet {
             break;
         }
         thread::sleep(SETTLING_TIME.saturating_sub(clock::since(last.capture.moment)));
-        let before = std::mem::replace(&mut last, pass(stages, false)?).cost;
+        let before = std::mem::replace(&mut last, pass(host, stages, false)?).cost;
         if last.cost < budget / 4 || last.cost > before * 3 / 4 {
             break;
         }
@@ -132,7 +136,7 @@ fn try_pause(
     max_overrun: u32,
     held: &mut Duration,
 ) -> Result<Capture> {
-    let progress = converge(stages, budget)?;
+    let progress = converge(host, stages, budget)?;
     if progress.is_quiet {
         return Ok(progress.capture);
     }
@@ -157,7 +161,7 @@ fn try_pause(
 }
 
 fn with_stop(host: &Host, stages: &mut Stages, held: &mut Duration) -> Result<Capture> {
-    let progress = converge(stages, Duration::ZERO)?;
+    let progress = converge(host, stages, Duration::ZERO)?;
     if progress.is_quiet {
         return Ok(progress.capture);
     }
@@ -197,7 +201,7 @@ fn frozen_pass(
             host.freezer.thaw(reason);
         }
         host.freezer.wait(reason);
-        let result = frozen.and_then(|()| pass(stages, true));
+        let result = frozen.and_then(|()| pass(host, stages, true));
         let result = result.map(|progress| (progress, host.freezer.are_frozen(writers)));
         drop(finished);
         (result, timer.join().unwrap_or(true))

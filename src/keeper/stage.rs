@@ -7,15 +7,20 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use crate::host::clock;
 use crate::tree::manifest::{Digest, Reader, Writer};
 use crate::tree::scan::{self, Findings, Pass};
+use crate::tree::trust::{Recheck, Trust};
 use crate::tree::{IdMap, Space, Tree, TreeWriter, remove_all};
 
 const MARKER: &str = "valid";
 const MANIFEST: &str = "manifest";
 const NEXT_MANIFEST: &str = "manifest.next";
 const TREE: &str = "tree";
+/// The seconds since 1970 up to which files have had their [`Recheck`].
+const RECHECKED: &str = "rechecked";
 
 /// The stage of one volume.
 pub(crate) struct Stage {
@@ -27,6 +32,8 @@ pub(crate) struct Stage {
     pub(crate) can_clone: bool,
     /// See [`Pass::allowance`].
     pub(crate) allowance: u64,
+    /// The next pass reads again a share of the files that covers all of them in this period. With zero, it reads all.
+    pub(crate) recheck_period: Option<Duration>,
     findings: Findings,
 }
 
@@ -47,6 +54,7 @@ impl Stage {
         Ok(Self {
             can_clone: has_reflinks(&directory)?,
             allowance: 0,
+            recheck_period: None,
             directory,
             source,
             ids,
@@ -56,13 +64,27 @@ impl Stage {
     }
 
     /// Makes one pass over the volume. A failure deletes the stage, which frees its space.
-    pub(crate) fn update(&mut self, is_paused: bool) -> io::Result<Findings> {
-        fs::remove_file(self.directory.join(MARKER))?;
-        let result = self.pass(is_paused).and_then(|findings| {
-            self.replace_manifest()?;
-            fs::write(self.directory.join(MARKER), &self.marker)?;
-            Ok(findings)
+    pub(crate) fn update(&mut self, is_paused: bool, trust: &Trust) -> io::Result<Findings> {
+        let (period, now) = (self.recheck_period.take(), clock::wall().as_secs());
+        let recheck = period.map(|period| {
+            let previous = fs::read_to_string(self.file(RECHECKED))
+                .ok()
+                .and_then(|it| it.parse().ok());
+            Recheck::between(previous.filter(|_| !period.is_zero()), now, period)
         });
+        fs::remove_file(self.directory.join(MARKER))?;
+        let result = self
+            .pass(is_paused, trust, recheck.unwrap_or_default())
+            .and_then(|findings| {
+                self.replace_manifest()?;
+                if recheck.is_some() {
+                    // ext4 flushes a file that is truncated and written again.
+                    remove_all(&self.file(RECHECKED))?;
+                    fs::write(self.file(RECHECKED), now.to_string())?;
+                }
+                fs::write(self.directory.join(MARKER), &self.marker)?;
+                Ok(findings)
+            });
         self.findings = result.inspect_err(|_| self.discard())?;
         Ok(self.findings)
     }
@@ -100,7 +122,7 @@ impl Stage {
         self.directory.join(name)
     }
 
-    fn pass(&self, is_paused: bool) -> io::Result<Findings> {
+    fn pass(&self, is_paused: bool, trust: &Trust, recheck: Recheck) -> io::Result<Findings> {
         let (old, new) = self.manifests()?;
         let pass = Pass {
             old,
@@ -111,6 +133,8 @@ impl Stage {
             can_clone: self.can_clone,
             allowance: self.allowance,
             is_paused,
+            trust: trust.clone(),
+            recheck,
         };
         pass.run(&Tree::open(&self.source)?)
     }

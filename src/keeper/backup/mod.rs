@@ -133,9 +133,12 @@ fn stage(
     sources: &BTreeMap<String, Source>,
 ) -> Result<BTreeMap<String, Staged>> {
     let (host, mut stages, mut identities) = (&context.host, Stages::new(), Vec::new());
-    for name in sources.keys() {
+    for (name, source) in sources {
         let volume = host.volume(name)?;
-        stages.insert(name.clone(), host.stage(STAGES, name, &volume)?);
+        stages.insert(
+            name.clone(),
+            host.stage(STAGES, name, &volume, source.check_interval)?,
+        );
         identities.push(volume.identity);
     }
     let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));

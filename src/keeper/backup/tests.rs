@@ -125,6 +125,7 @@ impl Setup {
         let (names, created_millis) = self.volumes;
         let source = Source {
             consistency: Consistency::Pause(Duration::ZERO),
+            check_interval: Duration::ZERO,
             retention: Some(Retention {
                 last: self.last,
                 ..Retention::default()

@@ -21,6 +21,7 @@ pub(crate) fn primary() -> Configuration {
         group: "data".to_owned(),
         interval: at(10),
         consistency: Consistency::Stop,
+        check_interval: at(100),
     };
     Configuration {
         primaries: [("data".to_owned(), primary)].into(),

@@ -1,6 +1,7 @@
 //! The node on which the keeper runs. Its container shares the host's processes, cgroups and files.
 
 pub(crate) mod clock;
+mod direct_io;
 pub(crate) mod engine;
 pub(crate) mod files;
 pub(crate) mod freezer;
@@ -10,6 +11,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_switch_protocol::keeper::STATE_DIRECTORY;
@@ -20,6 +22,7 @@ use self::freezer::Freezer;
 use crate::error::{Error, Result};
 use crate::stage::Stage;
 use crate::tree::IdMap;
+use crate::tree::trust::Trust;
 
 /// The containers that the keeper has stopped and has yet to start.
 const STOPPED: &str = "stopped.json";
@@ -93,15 +96,19 @@ impl Host {
         })
     }
 
-    /// Opens a volume's stage in the directory `purpose`.
-    pub(crate) fn stage(&self, purpose: &str, name: &str, volume: &Volume) -> Result<Stage> {
+    /// Opens a volume's stage in the directory `purpose`. See [`Stage::recheck_period`].
+    pub(crate) fn stage(
+        &self,
+        purpose: &str,
+        name: &str,
+        volume: &Volume,
+        period: Duration,
+    ) -> Result<Stage> {
         let marker = format!("{} {}", clock::boot(), volume.identity);
         let source = (volume.directory.clone(), self.ids()?);
-        Ok(Stage::open(
-            self.beside_volumes(purpose)?.join(name),
-            source,
-            marker,
-        )?)
+        let mut stage = Stage::open(self.beside_volumes(purpose)?.join(name), source, marker)?;
+        stage.recheck_period = Some(period);
+        Ok(stage)
     }
 
     /// Returns the running containers that can write to any of the volumes.
@@ -118,7 +125,19 @@ impl Host {
         Ok(all)
     }
 
-    /// The same for one volume. `known` saves requests.
+    /// Examines the writers of the volumes, before a pass beside them.
+    pub(crate) fn trust(
+        &self,
+        volumes: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Trust> {
+        let began = clock::wall();
+        Ok(Trust {
+            began,
+            asynchronous: direct_io::asynchronous_files(&self.writers(volumes)?).ok(),
+        })
+    }
+
+    /// Returns the writers of one volume. `known` saves requests.
     pub(crate) fn writers_of(&self, volume: &str, known: &[Writer]) -> Result<Vec<Writer>> {
         let volumes = self.mount_point()?.ancestors().nth(2);
         let directory = volumes.unwrap_or(Path::new("/")).join(volume);

@@ -70,10 +70,14 @@ pub(crate) fn flush(context: &Context, volumes: &BTreeSet<String>) -> Result<()>
     {
         return Err(Error::NoStandby(other.clone()));
     }
-    let mut affected = groups(&configuration).filter(|it| it.keys().any(|it| volumes.contains(it)));
-    affected.try_for_each(|group| {
-        run(context, &group, Task::Capture, &mut Duration::default()).map(drop)
-    })
+    for mut group in groups(&configuration).filter(|it| it.keys().any(|it| volumes.contains(it))) {
+        // The volumes are about to be deleted here, so no change time is trusted.
+        group
+            .values_mut()
+            .for_each(|it| it.check_interval = Duration::ZERO);
+        run(context, &group, Task::Capture, &mut Duration::default())?;
+    }
+    Ok(())
 }
 
 fn kind_of(error: &Error, held: Duration) -> Failure {
@@ -128,7 +132,10 @@ fn capture_group(context: &Context, group: &Group, held: &mut Duration) -> Resul
         if (primary.identity.as_ref()).is_some_and(|it| *it != volume.identity) {
             return Err(Error::Recreated(name.clone()));
         }
-        stages.insert(name.clone(), host.stage(STAGES, name, &volume)?);
+        stages.insert(
+            name.clone(),
+            host.stage(STAGES, name, &volume, primary.check_interval)?,
+        );
         offers.push(Offer {
             volume: name.clone(),
             pairing: primary.pairing,

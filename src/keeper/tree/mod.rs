@@ -15,6 +15,7 @@ pub(crate) mod scan;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod trust;
 mod writeback;
 mod writer;
 

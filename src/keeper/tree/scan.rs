@@ -1,12 +1,6 @@
 //! One pass over a volume, which brings a copy and its manifest up to date.
 //!
-//! A file is read only if its change time differs from the last pass. Three kinds of writes leave that time unchanged:
-//!
-//! | write | remedy |
-//! | --- | --- |
-//! | in the same clock tick as the previous one | a recent time is not trusted |
-//! | through a memory map, to a page that is already dirty | the file is flushed before it is read |
-//! | still in progress | seeking to the data waits for it |
+//! A file is read only if its change time differs from the last pass, or if that time is not [trusted](super::trust).
 //!
 //! **Invariant**: if a pass finds no change, the copy equals the volume at the start of that pass.
 
@@ -22,16 +16,13 @@ use rustix::io::Errno;
 
 use super::directory::{names, open};
 use super::manifest::{Digest, Reader, Source, Stamp, Writer};
+use super::trust::{Recheck, Trust, complete_writes, stamp};
 use super::{
     Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, Tree, TreePath, TreeWriter,
     length_of, offset_of,
 };
 use crate::host::clock;
 
-/// How old a change time must be to be trusted. The kernel's clock ticks at least every 10 ms.
-pub(crate) const SETTLING_TIME: Duration = Duration::from_millis(50);
-/// The same for file systems that store whole seconds.
-const COARSE_SETTLING_TIME: Duration = Duration::from_secs(2);
 /// Each level holds a file descriptor.
 const MAX_DEPTH: usize = 500;
 /// The magic number of tmpfs, which never flushes pages, and so misses writes through memory maps.
@@ -55,6 +46,8 @@ pub(crate) struct Pass {
     pub(crate) allowance: u64,
     /// The writers are paused, so there is no time to flush files. The next pass reads those files again.
     pub(crate) is_paused: bool,
+    pub(crate) trust: Trust,
+    pub(crate) recheck: Recheck,
 }
 
 /// The result of a pass.
@@ -143,9 +136,10 @@ impl Scan {
             return Ok(None);
         };
         let old = self.pass.old.entry_if(|it| it.path == *path)?;
-        let same = old
-            .as_ref()
-            .filter(|(old, source)| source.stamp == Some(stamp(&stat)) && old.kind == kind);
+        let is_due = matches!(kind, Kind::File { .. }) && self.pass.recheck.selects(path);
+        let same = old.as_ref().filter(|(old, source)| {
+            source.stamp == Some(stamp(&stat)) && old.kind == kind && !is_due
+        });
         let needs_file = match kind {
             Kind::Directory => true,
             Kind::File { .. } => same.is_none(),
@@ -175,7 +169,7 @@ impl Scan {
                 kind,
                 attributes,
             };
-            let stamp = Some(stamp(&stat)).filter(|it| has_settled(*it, now));
+            let stamp = self.pass.trust.settled(&stat, now);
             self.copy(&entry, old, file.as_ref(), stamp)?;
         }
         Ok(file.filter(|_| is_directory))
@@ -235,9 +229,9 @@ impl Scan {
         };
         if pass.is_paused || self.is_in_memory {
             source.stamp = None;
-        } else {
+        } else if stamp.is_some() {
             let started = clock::monotonic();
-            file.sync_data()?;
+            source.stamp = complete_writes(file).ok().and(stamp);
             self.findings.flushing += clock::since(started);
         }
         let rest = pass.allowance.checked_sub(size).filter(|_| is_comparable);
@@ -338,17 +332,4 @@ fn unless_gone<T>(result: Result<T, Errno>) -> io::Result<Option<T>> {
         Err(Errno::NOENT | Errno::LOOP | Errno::INVAL | Errno::NXIO) => Ok(None),
         other => Ok(Some(other?)),
     }
-}
-
-fn stamp(stat: &Stat) -> Stamp {
-    (stat.st_ino, stat.st_ctime, stat.st_ctime_nsec as u32)
-}
-
-/// Returns true if a write after `now` gives the file another change time.
-fn has_settled((_, seconds, nanos): Stamp, now: Duration) -> bool {
-    let needed = match nanos {
-        0 => COARSE_SETTLING_TIME,
-        _ => SETTLING_TIME,
-    };
-    Duration::new(seconds.try_into().unwrap_or(0), nanos).abs_diff(now) > needed
 }

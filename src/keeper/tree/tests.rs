@@ -6,12 +6,14 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 
-use super::scan::SETTLING_TIME;
+use super::trust::{SETTLING_TIME, Trust};
 use super::{BLOCK_BYTES, IdMap, TreePath};
+use crate::host::clock;
 use crate::stage::Stage;
 
 const ATTRIBUTE: &str = "user.test";
@@ -138,9 +140,15 @@ impl Fixture {
         }
     }
 
+    /// Makes one pass, and returns the number of changes.
+    fn pass(&mut self, is_paused: bool) -> u64 {
+        let trust = Trust::since(clock::wall());
+        self.stage.update(is_paused, &trust).unwrap().changes
+    }
+
     /// Brings the stage up to date, and returns the number of changes.
     pub(crate) fn capture(&mut self) -> u64 {
-        let changes = self.stage.update(false).unwrap().changes;
+        let changes = self.pass(false);
         self.stage.seal().unwrap();
         changes
     }
@@ -174,11 +182,27 @@ proptest! {
                 rounds.iter().flatten().cycle().take(400).for_each(|it| it.apply(&volume));
             });
             while !writer.is_finished() {
-                fixture.stage.update(false).unwrap();
+                fixture.pass(false);
             }
         });
-        fixture.stage.update(true).unwrap();
+        fixture.pass(true);
         prop_assert_eq!(describe(&fixture.stage.tree()), describe(&volume));
+    }
+}
+
+#[test]
+fn files_that_seem_unchanged_are_rechecked() {
+    let mut fixture = Fixture::new();
+    fs::write(fixture.volume.join("file"), "content").unwrap();
+    // A file system may store whole seconds.
+    while fixture.capture() > 0 {
+        std::thread::sleep(SETTLING_TIME);
+    }
+    let century = Duration::from_hours(24 * 36_500);
+    // The first recheck of a stage, such as one of an earlier version, covers all files.
+    for (period, expected) in [(century, 1), (century, 0), (Duration::ZERO, 1)] {
+        fixture.stage.recheck_period = Some(period);
+        assert_eq!(fixture.capture(), expected);
     }
 }
 

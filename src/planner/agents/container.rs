@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::overlay::ENTRYPOINT;
 use crate::sockets::host_directory;
 
-/// What a keeper needs to read and write files of any owner, with their attributes.
+/// What a keeper needs to read and write files of any owner, with their attributes, and to see which files the
+/// processes of containers have open.
 const KEEPER_CAPABILITIES: &[&str] = &[
     "CHOWN",
     "DAC_OVERRIDE",
@@ -21,6 +22,7 @@ const KEEPER_CAPABILITIES: &[&str] = &[
     "MKNOD",
     "SETFCAP",
     "SYS_ADMIN",
+    "SYS_PTRACE",
 ];
 
 /// Returns the container's name, which keeps a repeated create from making a duplicate.
@@ -87,6 +89,8 @@ pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: Age
         let host = &mut body["HostConfig"];
         // It finds the cgroups of containers through their processes.
         (host["PidMode"], host["CgroupnsMode"]) = (json!("host"), json!("host"));
+        // Docker's AppArmor profile hides the open files of privileged containers.
+        host["SecurityOpt"] = json!(["no-new-privileges", "label=disable", "apparmor=unconfined"]);
         // A report may contain the repository's key.
         host["LogConfig"] = json!({"Type": "none"});
     }

@@ -12,7 +12,7 @@ use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Prima
 
 use super::Plan;
 use super::ingress::remote_address;
-use crate::protection::{Statuses, consistency, copy_of, pause_groups};
+use crate::protection::{Statuses, check_interval, consistency, copy_of, pause_groups};
 use crate::view::{View, volumes};
 
 /// The jobs in progress by ID, each with its node.
@@ -116,6 +116,7 @@ fn add_volumes(view: &View<'_>, draft: &mut Draft) {
             group: group.clone(),
             interval: options.replica.unwrap_or(Duration::from_hours(1)),
             consistency: consistency(&options),
+            check_interval: check_interval(&options),
         };
         let copy = Standby {
             primary: node.to_string(),

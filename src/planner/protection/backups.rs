@@ -14,7 +14,7 @@ use flotilla_switch_protocol::agent::{Kind, Secret};
 use flotilla_switch_protocol::keeper::{Bucket, Consistency, Location, Retention, Source};
 use jiff::Timestamp;
 
-use super::{consistency, keeper_obstacle, pause_groups};
+use super::{check_interval, consistency, keeper_obstacle, pause_groups};
 use crate::requests::volumes::lookup::find;
 use crate::view::{View, volumes};
 
@@ -77,6 +77,7 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
                 .hook
                 .clone()
                 .map_or_else(|| consistency(&options), Consistency::Hook),
+            check_interval: check_interval(&options),
             retention: options.keep.map(retention),
             created_millis: volume.created.as_millisecond(),
             labels,

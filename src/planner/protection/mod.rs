@@ -13,11 +13,14 @@ pub mod status;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use api_compat::volumes::protection::Options;
 use flotilla_model::{NodeId, Realm, Volume};
 use flotilla_state::protection::{self, ProtectionStep};
-use flotilla_switch_protocol::keeper::{Consistency, CopyStatus, PrimaryStatus, Status};
+use flotilla_switch_protocol::keeper::{
+    CHECK_INTERVAL, Consistency, CopyStatus, PrimaryStatus, Status,
+};
 use flotilla_switch_protocol::lease::SILENCE;
 
 use crate::agents::ingress::remote_address;
@@ -155,6 +158,13 @@ pub fn peer_obstacle(view: &View<'_>, node: NodeId) -> Option<String> {
 /// Returns how a volume's copies are made consistent, without a hook.
 pub(crate) fn consistency(options: &Options) -> Consistency {
     options.pause.map_or(Consistency::Stop, Consistency::Pause)
+}
+
+/// Returns the interval at which a volume's copies are compared with what they should contain.
+pub(crate) fn check_interval(options: &Options) -> Duration {
+    options
+        .verify
+        .map_or(CHECK_INTERVAL, |it| it.min(CHECK_INTERVAL))
 }
 
 /// Returns, for each protected volume that `is_member` accepts, those that share a pause with it, because a container

@@ -18,6 +18,12 @@ pub const STATE_DIRECTORY: &str = "/state";
 const VOLUME_PREFIX: &str = "flotilla-keeper-";
 /// The directory in that volume to which the leader writes the input of [`Job::SaveState`].
 pub const INBOX: &str = "inbox";
+/// The longest interval at which copies are compared with what they should contain.
+pub const CHECK_INTERVAL: Duration = Duration::from_hours(24);
+
+const fn check_interval() -> Duration {
+    CHECK_INTERVAL
+}
 
 /// Returns the name of the volume in which a cluster's keeper stores its data.
 pub fn own_volume(cluster: &str) -> String {
@@ -91,6 +97,9 @@ pub struct Primary {
     pub interval: Duration,
     /// How the copy is made consistent.
     pub consistency: Consistency,
+    /// The period in which every file is read again, even if it seems unchanged.
+    #[serde(default = "check_interval")]
+    pub check_interval: Duration,
 }
 
 /// A volume of another node.
@@ -197,7 +206,7 @@ pub enum Job {
     Prune(Repository),
     /// The same without rewriting partly used files, which needs free space.
     PruneInPlace(Repository),
-    /// Copies the current content of volumes to their standby.
+    /// Reads all files of volumes, and copies their current content to their standby.
     Flush(BTreeSet<String>),
     /// Makes data the content of a volume.
     Install(Installation),
@@ -225,6 +234,9 @@ impl Job {
 pub struct Source {
     /// How the copy is made consistent.
     pub consistency: Consistency,
+    /// See [`Primary::check_interval`].
+    #[serde(default = "check_interval")]
+    pub check_interval: Duration,
     /// The snapshots to keep. `None` keeps all.
     pub retention: Option<Retention>,
     /// When the volume was created, in milliseconds since 1970. It tells volumes of the same name apart.
