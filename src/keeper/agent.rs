@@ -17,7 +17,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::context::{Context, spawn};
 use crate::error::Result;
 use crate::host::{Host, clock, files, own_file};
-use crate::replica::{fence, rounds};
+use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
 use crate::{backup, jobs, server};
 
@@ -125,6 +125,7 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
     spawn(context, |it| fence::enforce(it))?;
     spawn(context, |it| fence::watch_writers(it))?;
     spawn(context, |it| it.grants.keep_saving())?;
+    spawn(context, |it| scrub::keep_scrubbing(it))?;
     spawn(context, server::run)?;
     spawn(context, |it| clean_up(it))?;
     loop {

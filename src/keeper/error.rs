@@ -70,6 +70,10 @@ pub(crate) enum Error {
     #[error("the staged copy is gone, so the next round makes a new one")]
     CaptureGone,
 
+    #[error("the standby copy of volume {volume} is damaged: {why}")]
+    DamagedCopy { volume: String, why: String },
+    #[error("an update of the standby copy has failed while it was being checked")]
+    ChangedDuringScrub,
     #[error("the standby copy is gone")]
     CopyGone,
     #[error("volume {0} is not empty")]

@@ -7,7 +7,7 @@ use flotilla_switch_protocol::keeper::{Job, Outcome};
 
 use crate::context::{Context, spawn};
 use crate::error::Result;
-use crate::replica::rounds;
+use crate::replica::{rounds, scrub};
 use crate::{backup, install};
 
 pub(crate) fn start_new(context: &Arc<Context>) -> io::Result<()> {
@@ -28,6 +28,17 @@ pub(crate) fn start_new(context: &Arc<Context>) -> io::Result<()> {
 fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
     match job {
         Job::Flush(volumes) => rounds::flush(context, volumes).map(|()| Outcome::Done),
+        Job::Scrub(volumes) => {
+            let is_wanted = || context.configuration().jobs.contains_key(id);
+            // Each one is scrubbed, so that one more flush repairs all of them.
+            let results = volumes
+                .iter()
+                .map(|it| scrub::scrub(context.store()?, it, &is_wanted));
+            Vec::from_iter(results)
+                .into_iter()
+                .collect::<Result<()>>()?;
+            Ok(Outcome::Done)
+        }
         Job::Install(installation) => {
             install::install(context, installation).map(|()| Outcome::Done)
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::{ArgGroup, Args};
-use flotilla_model::admin_api::{PromoteRequest, Promotion, VOLUMES, VolumeStatus};
+use flotilla_model::admin_api::{PromoteOptions, PromoteRequest, Promotion, VOLUMES, VolumeStatus};
 use flotilla_model::parse::age;
 use flotilla_runtime::clock;
 
@@ -55,6 +55,10 @@ pub(super) struct Promote {
     /// Only show what would be lost
     #[arg(long)]
     dry_run: bool,
+
+    /// Continue on a copy that is known to be damaged
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) async fn list(
@@ -105,9 +109,11 @@ impl Protect {
 impl Promote {
     pub(super) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let path = self.name.path("promote")?;
-        let plan: Promotion = client
-            .post(&path, &PromoteRequest { dry_run: true })
-            .await?;
+        let options = |dry_run| PromoteOptions {
+            request: PromoteRequest { dry_run },
+            force: self.force,
+        };
+        let plan: Promotion = client.post(&path, &options(true)).await?;
         let Promotion { from, to, .. } = &plan;
         for (volume, time) in &plan.volumes {
             writeln!(
@@ -119,7 +125,7 @@ impl Promote {
         let loss = age(plan.loss_seconds.ceil() as i64);
         writeln!(
             out,
-            "Later writes are lost: about {loss} until {from} was last heard from."
+            "Later writes are lost: those of at most {loss} on {from}."
         )?;
         if !plan.containers.is_empty() {
             writeln!(
@@ -130,7 +136,7 @@ impl Promote {
         }
         if !self.dry_run {
             out.flush()?;
-            let done: Promotion = client.post(&path, &PromoteRequest::default()).await?;
+            let done: Promotion = client.post(&path, &options(false)).await?;
             let volumes = Vec::from_iter(done.volumes.into_keys()).join(", ");
             writeln!(
                 out,

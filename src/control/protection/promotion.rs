@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::admin_api::Promotion;
+use flotilla_model::admin_api::{PromoteOptions, Promotion};
 use flotilla_model::{Caller, NodeId, RequestId, Volume};
 use flotilla_planner::overlay::protocol::lease::{LEASE, MARGIN};
 use flotilla_planner::protection::{Statuses, failover};
@@ -41,7 +41,7 @@ impl Protector {
     pub async fn promote(
         &self,
         name: &str,
-        is_dry_run: bool,
+        options: &PromoteOptions,
         caller: &Caller,
     ) -> Result<Promotion, Error> {
         let term = self.core.term();
@@ -53,7 +53,12 @@ impl Protector {
         })
         .map_err(Error::Conflict)?;
         let candidate = self.candidate(&term, name).await?;
-        if is_dry_run {
+        if !options.force {
+            self.check_all(&term, &candidate, |_, statuses, it| {
+                failover::check_intact(statuses, it)
+            })?;
+        }
+        if options.request.dry_run {
             return self.describe(&term, &candidate);
         }
         let promotion = self

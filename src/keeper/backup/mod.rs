@@ -277,7 +277,7 @@ fn execute<'a>(order: &'a Order, storage: &Arc<dyn Storage>) -> io::Result<Outco
         (Job::PruneInPlace(repository), _) => {
             access(repository).step(|it| it.prune(false).map(done))
         }
-        (Job::Restore(..) | Job::Flush(_) | Job::Install(_), _) => {
+        (Job::Restore(..) | Job::Flush(_) | Job::Scrub(_) | Job::Install(_), _) => {
             Err(io::ErrorKind::InvalidInput.into())
         }
     }

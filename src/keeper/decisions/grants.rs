@@ -111,6 +111,8 @@ impl Grants {
             if let Some(generation) = generation {
                 status.pairing = generation.pairing;
                 status.identity = Some(generation.identity);
+                status.is_verified = generation.health.verified.is_some();
+                status.damage = generation.health.damage;
                 status.age = Some(wall.saturating_sub(generation.taken));
             }
             if let Some(standby) = standbys.get(&volume) {

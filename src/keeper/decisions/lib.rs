@@ -7,7 +7,7 @@
 //! | [`grants`] | which leases are granted, on the standby |
 //! | [`rounds`] | when volumes are copied to their standby, and when a failed copy is retried |
 //! | [`jobs`] | which jobs start |
-//! | [`copies`] | what is known about a standby copy |
+//! | [`copies`] | when a standby copy is read back, and whether it can be trusted |
 //!
 //! A time called `now` is the time since the host's boot, and one called `wall` is the time since 1970.
 

@@ -44,6 +44,7 @@ pub(crate) fn standby(seal: Option<u64>) -> Configuration {
         pairing: PAIRING,
         epoch: EPOCH,
         seal,
+        check_interval: at(100),
     };
     Configuration {
         standbys: [("data".to_owned(), standby)].into(),

@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | `rounds` | | the capture and the transfer of a group of volumes |
 //! | `sender` | `receiver`, `store` | a generation: the content of volumes at one moment |
+//! | | `scrub` | finding and repairing damage |
 //! | `fence` | `grants` | the [lease](flotilla_switch_protocol::lease) |
 //!
 //! ```text
@@ -15,6 +16,7 @@ pub(crate) mod fence;
 pub(crate) mod grants;
 pub(crate) mod receiver;
 pub(crate) mod rounds;
+pub(crate) mod scrub;
 mod sender;
 pub(crate) mod store;
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::time::Duration;
 
+use super::scrub;
 use super::store::{Offer, Store, Transaction};
 use crate::error::{Error, Result};
 use crate::host::clock;
@@ -28,6 +29,9 @@ pub(crate) fn receive(
         Some(offer) => Err(Error::UnexpectedVolume(offer.volume.clone())),
         None => Ok(()),
     };
+    if offers.is_empty() {
+        return Err(io::Error::from(io::ErrorKind::InvalidInput).into());
+    }
     let result = check().and_then(|()| {
         let transaction = store.begin(offers, link.socket.try_clone().ok())?;
         // The copy may have been promoted during the wait for the previous transaction.
@@ -40,6 +44,12 @@ pub(crate) fn receive(
             transaction.apply()
         }
         Err(error) => {
+            if check().is_ok() {
+                // There may be no copy yet.
+                offers
+                    .iter()
+                    .for_each(|it| drop(scrub::check_manifest(store, &it.volume)));
+            }
             link.refuse(&error)?;
             link.set_timeout(LINGER)?;
             let _ = io::copy(&mut link.take(16 << 20), &mut io::sink());

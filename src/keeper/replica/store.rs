@@ -16,8 +16,9 @@ use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use flotilla_keeper_decisions::copies::Generation;
+use flotilla_keeper_decisions::copies::{Generation, Health};
 use parking_lot::Mutex;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::context::{Claim, Claims};
@@ -65,9 +66,13 @@ impl Store {
             senders: Mutex::default(),
         };
         for volume in files::names_in(&store.directory.join("copies"))? {
-            let generation = files::load(&store.path(&volume).join(GENERATION))?;
+            // A copy whose description is lost is made again.
+            let generation = files::load(&store.path(&volume).join(GENERATION))
+                .ok()
+                .flatten();
             store.generations.lock().insert(volume, generation);
         }
+        store.drop_unreadable_commits()?;
         for (_, commit) in store.commits()? {
             store.publish(commit);
         }
@@ -105,7 +110,8 @@ impl Store {
             }
             parts.push(Part {
                 offer: offer.clone(),
-                before: before.map(|it| it.digest),
+                before: before.as_ref().map(|it| it.digest),
+                health: before.map(|it| it.health).unwrap_or_default(),
                 after: None,
             });
         }
@@ -134,6 +140,18 @@ impl Store {
         self.delete(volume).map(|()| Some(result))
     }
 
+    /// Waits for the update in progress, and keeps others from changing a complete copy.
+    pub(super) fn hold<'a>(&'a self, volume: &'a str) -> Result<Held<'a>> {
+        let claim = self.claim_after(&[volume.to_owned()], || {})?;
+        let generation = self.generations.lock().get(volume).cloned().flatten();
+        Ok(Held {
+            store: self,
+            volume,
+            generation: generation.ok_or(Error::CopyGone)?,
+            _claim: claim,
+        })
+    }
+
     /// Deletes a copy if `is_wanted` still returns true once nothing else uses it.
     pub(crate) fn discard(&self, volume: &str, is_wanted: impl Fn() -> bool) -> Result<()> {
         if !self.generations.lock().contains_key(volume) {
@@ -157,10 +175,10 @@ impl Store {
         Ok(())
     }
 
-    /// Takes copies for exclusive use, with all committed changes applied.
+    /// Takes copies for exclusive use, and ends any update in progress.
     fn claim<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> Result<Claim<'_>> {
         let volumes: Vec<_> = volumes.into_iter().map(str::to_owned).collect();
-        loop {
+        self.claim_after(&volumes, || {
             for sender in volumes
                 .iter()
                 .filter_map(|it| self.senders.lock().remove(it))
@@ -168,6 +186,13 @@ impl Store {
                 // It may be closed already.
                 let _ = sender.shutdown(Shutdown::Both);
             }
+        })
+    }
+
+    /// Takes copies for exclusive use, with all committed changes applied. `prepare` runs before each wait.
+    fn claim_after(&self, volumes: &[String], prepare: impl Fn()) -> Result<Claim<'_>> {
+        loop {
+            prepare();
             let claim = self.claims.take(volumes.iter().cloned());
             let mut commits = self.commits()?.into_iter();
             if !commits.any(|(_, commit)| volumes.iter().any(|it| commit.contains_key(it))) {
@@ -178,38 +203,92 @@ impl Store {
         }
     }
 
-    fn commits(&self) -> Result<Vec<(PathBuf, Commit)>> {
-        let (directory, mut all) = (self.directory.join("commits"), Vec::new());
-        for name in files::names_in(&directory)?
-            .iter()
+    fn commit_files(&self) -> Result<Vec<PathBuf>> {
+        let directory = self.directory.join("commits");
+        let names = files::names_in(&directory)?.into_iter();
+        Ok(names
             .filter(|it| it.ends_with(".json"))
-        {
-            let file = directory.join(name);
+            .map(|it| directory.join(it))
+            .collect())
+    }
+
+    fn commits(&self) -> Result<Vec<(PathBuf, Commit)>> {
+        let mut all = Vec::new();
+        for file in self.commit_files()? {
             all.extend(files::load(&file)?.map(|commit| (file, commit)));
         }
         Ok(all)
     }
 
+    /// A commit that cannot be read may be half applied, and to any of the copies.
+    fn drop_unreadable_commits(&self) -> Result<()> {
+        for file in self
+            .commit_files()?
+            .iter()
+            .filter(|it| files::load::<Commit>(it).is_err())
+        {
+            for (volume, generation) in self.generations() {
+                if let Some(mut generation) = generation {
+                    generation.health = Health::damaged("an update cannot be completed".to_owned());
+                    self.describe(&volume, generation)?;
+                }
+            }
+            remove_all(file)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the commit of generations whose journals and manifests are on disk. Returns its file.
+    fn save_commit(&self, commit: &Commit) -> (PathBuf, io::Result<()>) {
+        let directory = self.directory.join("commits");
+        let file = directory.join(format!("{}.json", commit.keys().next().map_or("", |it| it)));
+        let saved = fs::create_dir_all(&directory)
+            .and_then(|()| files::sync_parent(&directory))
+            .and_then(|()| files::save(&file, commit));
+        (file, saved)
+    }
+
     fn apply(&self, file: &Path, commit: &Commit) -> Result<()> {
         for (volume, generation) in commit {
-            let path = self.path(volume);
-            if path.join(JOURNAL).exists() {
-                let journal = File::open(path.join(JOURNAL))?;
-                let mut journal = BufReader::with_capacity(BUFFER_BYTES, journal);
-                delta::replay(
-                    &mut journal,
-                    &mut TreeWriter::open(&path.join(TREE), self.ids)?,
-                )?;
+            let (path, mut generation) = (self.path(volume), generation.clone());
+            if fs::exists(path.join(JOURNAL))? {
+                match self.replay(&path) {
+                    Err(error) if is_damage(&error) => {
+                        // It would fail for ever. A scrub finds out what is missing.
+                        let why = format!("an update cannot be completed: {error}");
+                        generation.health = generation.health.suspect(why);
+                        let mut amended = files::load(file)?.unwrap_or_else(|| commit.clone());
+                        amended.insert(volume.clone(), generation.clone());
+                        files::save(file, &amended)?;
+                    }
+                    replayed => replayed?,
+                }
                 files::sync_file_system(&path)?;
                 fs::remove_file(path.join(JOURNAL))?;
             }
-            if path.join(NEXT_MANIFEST).exists() {
-                fs::rename(path.join(NEXT_MANIFEST), path.join(MANIFEST))?;
-            }
-            files::save(&path.join(GENERATION), generation)?;
+            files::unless_missing(fs::rename(path.join(NEXT_MANIFEST), path.join(MANIFEST)))?;
+            self.describe(volume, generation)?;
         }
         fs::remove_file(file)?;
         Ok(files::sync_parent(file)?)
+    }
+
+    fn replay(&self, path: &Path) -> io::Result<()> {
+        let mut journal = BufReader::with_capacity(BUFFER_BYTES, File::open(path.join(JOURNAL))?);
+        delta::replay(
+            &mut journal,
+            &mut TreeWriter::open(&path.join(TREE), self.ids)?,
+        )
+    }
+
+    /// Reports a generation, also if the disk fails, and stores it.
+    fn describe(&self, volume: &str, generation: Generation) -> Result<()> {
+        self.publish([(volume.to_owned(), generation.clone())].into());
+        fs::create_dir_all(self.path(volume))?;
+        Ok(files::save(
+            &self.path(volume).join(GENERATION),
+            &generation,
+        )?)
     }
 
     fn publish(&self, commit: Commit) {
@@ -234,6 +313,62 @@ impl Store {
     }
 }
 
+/// Returns true if an error shows that a copy or its journal is not what was written.
+fn is_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
+    matches!(
+        error.kind(),
+        NotFound | NotADirectory | IsADirectory | InvalidData | UnexpectedEof
+    ) || matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NXIO))
+}
+
+/// A complete copy that nothing else uses.
+pub(super) struct Held<'a> {
+    store: &'a Store,
+    volume: &'a str,
+    pub(super) generation: Generation,
+    _claim: Claim<'a>,
+}
+
+impl Held<'_> {
+    pub(super) fn tree(&self) -> PathBuf {
+        self.store.path(self.volume).join(TREE)
+    }
+
+    pub(super) fn manifest(&self) -> PathBuf {
+        self.store.path(self.volume).join(MANIFEST)
+    }
+
+    pub(super) fn record(&self, change: impl FnOnce(Health) -> Health) -> Result<()> {
+        let mut generation = self.generation.clone();
+        generation.health = change(generation.health);
+        self.store.describe(self.volume, generation)
+    }
+
+    /// Begins the manifest for [`Self::replace_manifest`].
+    pub(super) fn next_manifest(&self) -> io::Result<Writer> {
+        let path = self.store.path(self.volume);
+        // An interrupted transfer may have left a journal, which must not be applied.
+        discard_changes(&path)?;
+        Writer::create(&path.join(NEXT_MANIFEST))
+    }
+
+    pub(super) fn replace_manifest(&self, digest: Digest, health: Health) -> Result<()> {
+        let next = self.store.path(self.volume).join(NEXT_MANIFEST);
+        File::open(&next)?.sync_all()?;
+        files::sync_parent(&next)?;
+        let generation = Generation {
+            digest,
+            health,
+            ..self.generation.clone()
+        };
+        let commit = Commit::from([(self.volume.to_owned(), generation)]);
+        let (file, saved) = self.store.save_commit(&commit);
+        saved?;
+        self.store.apply(&file, &commit)
+    }
+}
+
 /// The arrival of one generation. Dropping it before its commit leaves the copies as they were.
 pub(crate) struct Transaction<'a> {
     store: &'a Store,
@@ -247,6 +382,7 @@ pub(crate) struct Transaction<'a> {
 struct Part {
     offer: Offer,
     before: Option<Digest>,
+    health: Health,
     after: Option<Digest>,
 }
 
@@ -302,6 +438,7 @@ impl Transaction<'_> {
         for Part {
             offer,
             before,
+            health,
             after,
         } in &self.parts
         {
@@ -321,19 +458,13 @@ impl Transaction<'_> {
                 identity: offer.identity.clone(),
                 digest: after.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?,
                 taken,
+                health: health.clone().updated(),
             };
             commit.insert(offer.volume.clone(), generation);
         }
-        let first = commit
-            .keys()
-            .next()
-            .ok_or(io::Error::from(io::ErrorKind::InvalidInput))?;
-        let file = store.directory.join(format!("commits/{first}.json"));
-        fs::create_dir_all(store.directory.join("commits"))?;
-        files::sync_parent(&store.directory.join("commits"))?;
-        let saved = files::save(&file, &commit);
+        let (file, saved) = store.save_commit(&commit);
         // Even after an error, the file may exist. The journals must then stay.
-        if file.exists() {
+        if fs::exists(&file).unwrap_or(true) {
             store.publish(commit.clone());
             self.committed = Some((file, commit));
         }

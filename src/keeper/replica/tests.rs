@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
+use super::scrub::{check_manifest, scrub};
 use super::store::{Offer, Store, TREE};
 use crate::backup::checksum::Checksum;
 use crate::tree::manifest::Reader;
-use crate::tree::tests::{Fixture, describe, rounds};
+use crate::tree::tests::{Fixture, content, describe, rounds};
 use crate::tree::{BLOCK_BYTES, IdMap, Tree, TreeWriter, delta};
 
 fn offer(identity: &str) -> [Offer; 1] {
@@ -79,6 +80,71 @@ proptest! {
             open(&standby);
             prop_assert_eq!(describe(&copy), describe(&fixture.volume));
         }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn a_scrub_finds_any_damage_and_a_round_repairs_it(rounds in rounds(), damage in rounds()) {
+        let mut fixture = Fixture::new();
+        let standby = fixture.directory.path().canonicalize().unwrap().join("standby");
+        let (store, copy) = (open(&standby), standby.join("copies/data").join(TREE));
+        for edits in &rounds {
+            edits.iter().for_each(|it| it.apply(&fixture.volume));
+            deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+            scrub(&store, "data", &|| true).unwrap();
+        }
+        damage[0].iter().for_each(|it| it.apply(&copy));
+        let is_intact = content(&copy) == content(&fixture.volume);
+        prop_assert_eq!(scrub(&store, "data", &|| true).is_ok(), is_intact);
+        prop_assert_eq!(damage_of(&open(&standby)).is_none(), is_intact);
+        deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+        prop_assert_eq!(content(&copy), content(&fixture.volume));
+        scrub(&store, "data", &|| true).unwrap();
+        prop_assert_eq!(damage_of(&store), None);
+    }
+}
+
+fn damage_of(store: &Store) -> Option<String> {
+    store.generations()["data"].clone().unwrap().health.damage
+}
+
+#[test]
+fn damaged_records_are_reported_and_repaired() {
+    let faults: [fn(&Path, &Store); 4] = [
+        |copy, store| {
+            fs::write(copy.join("manifest"), "garbage").unwrap();
+            check_manifest(store, "data").unwrap();
+        },
+        |copy, _| fs::write(copy.join("../../commits/data.json"), "{").unwrap(),
+        |copy, _| fs::remove_dir_all(copy.join(TREE)).unwrap(),
+        |copy, _| fs::remove_file(copy.join("tree/file")).unwrap(),
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut fixture = Fixture::new();
+        let (standby, file) = (
+            fixture.directory.path().join("standby"),
+            fixture.volume.join("file"),
+        );
+        fs::write(&file, "old").unwrap();
+        deliver(&open(&standby), &changes(&mut fixture, &standby)).unwrap();
+        fs::write(&file, "new").unwrap();
+        let (update, copy) = (changes(&mut fixture, &standby), standby.join("copies/data"));
+        fault(&copy, &open(&standby));
+        let store = open(&standby);
+        // It fails with a damaged manifest, and cannot be applied without the file.
+        let _ = deliver(&store, &update);
+        assert!(damage_of(&store).is_some(), "fault {number}");
+        let _ = scrub(&store, "data", &|| true);
+        deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+        scrub(&store, "data", &|| true).unwrap();
+        assert_eq!(
+            content(&copy.join(TREE)),
+            content(&fixture.volume),
+            "fault {number}"
+        );
     }
 }
 
@@ -184,6 +250,15 @@ fn a_released_copy_is_complete_and_can_be_promoted() {
     let store = Store::open(directory.path().to_owned(), IdMap::default()).unwrap();
     store.complete_commits().unwrap();
     let pairing = store.generations()["data"].as_ref().unwrap().pairing;
+    assert_eq!(
+        store.generations()["data"]
+            .as_ref()
+            .unwrap()
+            .health
+            .verified,
+        None
+    );
+    scrub(&store, "data", &|| true).unwrap();
     let numbers = String::from_iter((1..=20_000).map(|number| format!("{number}\n")));
     let promoted = store.consume("data", pairing, |copy| {
         for name in ["a/numbers", "hard", "soft"] {

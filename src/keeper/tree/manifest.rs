@@ -3,7 +3,7 @@
 //! **Invariant**: two trees have the same content if their manifests have the same [`Digest`].
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Write as _};
+use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -81,26 +81,48 @@ impl Reader {
         }
     }
 
+    /// Returns the index of the current file's next block.
+    pub(super) const fn next_block(&self) -> Option<u64> {
+        match &self.next {
+            Some(Record::Block(block)) => Some(block.index),
+            _ => None,
+        }
+    }
+
     fn advance(&mut self) -> io::Result<Option<Record<Entry>>> {
         let next = self.input.as_mut().map(frame::read).transpose()?;
         Ok(std::mem::replace(&mut self.next, next))
     }
 }
 
+/// Reads a whole manifest, and returns its digest.
+pub(crate) fn digest_of(mut manifest: Reader) -> io::Result<Digest> {
+    let mut copy = Writer::to(Box::new(io::sink()));
+    while let Some((entry, source)) = manifest.entry_if(|_| true)? {
+        copy.entry(&entry, source)?;
+        copy.copy_blocks(&mut manifest, u64::MAX)?;
+    }
+    copy.finish()
+}
+
 /// Writes a manifest.
 pub(crate) struct Writer {
-    output: BufWriter<File>,
+    output: BufWriter<Box<dyn Write>>,
     hasher: Xxh3,
     buffer: Vec<u8>,
 }
 
 impl Writer {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        Ok(Self {
-            output: BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?),
+        Ok(Self::to(Box::new(File::create(path)?)))
+    }
+
+    fn to(output: Box<dyn Write>) -> Self {
+        Self {
+            output: BufWriter::with_capacity(BUFFER_BYTES, output),
             hasher: Xxh3::new(),
             buffer: Vec::new(),
-        })
+        }
     }
 
     pub(crate) fn entry(&mut self, entry: &Entry, source: Source) -> io::Result<()> {

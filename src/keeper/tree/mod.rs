@@ -6,6 +6,7 @@
 //! **Invariant**: no operation follows a symbolic link inside a tree. Containers control those.
 
 mod attributes;
+pub(crate) mod audit;
 pub(crate) mod delta;
 mod directory;
 pub(crate) mod frame;

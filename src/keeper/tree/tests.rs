@@ -57,6 +57,15 @@ pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     all
 }
 
+/// The same without attributes: only the type and the content.
+pub(crate) fn content(root: &Path) -> BTreeMap<PathBuf, String> {
+    let essentials = |(path, text): (PathBuf, String)| {
+        let kind = fs::symlink_metadata(root.join(&path)).unwrap().mode() >> 12;
+        (path, format!("{kind} {}", text.rsplit(' ').next().unwrap()))
+    };
+    describe(root).into_iter().map(essentials).collect()
+}
+
 /// A change to a tree. One that does not fit the tree has no effect.
 #[derive(Debug, Clone)]
 pub(crate) struct Edit(u8, PathBuf, PathBuf, u64, u8);

@@ -291,7 +291,7 @@ fn protection(api: &mut Api) {
         "Continue on a standby copy",
     )
     .path("volume", volume)
-    .body::<PromoteRequest>()
+    .body::<PromoteOptions>()
     .json::<Promotion>(200, "The promotion, once the former node is fenced.")
     .error(409, "The copy cannot be promoted.");
     api.operation(

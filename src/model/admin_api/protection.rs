@@ -157,6 +157,19 @@ pub struct VolumeJob {
 /// The body of `POST /flotilla/v1/volumes/{volume}/promote`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct PromoteOptions {
+    /// The basic options.
+    #[serde(flatten)]
+    pub request: PromoteRequest,
+    /// Promote a copy that is known to be damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+/// The basic [`PromoteOptions`]. It is a valid body by itself.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
 pub struct PromoteRequest {
     /// Only report what would happen.

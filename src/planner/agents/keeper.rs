@@ -123,6 +123,7 @@ fn add_volumes(view: &View<'_>, draft: &mut Draft) {
             pairing: standby.pairing,
             epoch: standby.epoch,
             seal: standby.seal,
+            check_interval: check_interval(&options),
         };
         draft.on(node).primaries.insert(name.clone(), primary);
         draft.on(standby.node).standbys.insert(name.clone(), copy);
@@ -147,7 +148,9 @@ fn is_obsolete(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &str) -
         let is_complete = view.cluster.nodes().all(|it| view.is_observable(it.id));
         return is_complete && volumes::volume_holders(view, name).is_empty();
     };
-    let has_newer = |volume: &Volume| copy_of(statuses, volume).is_some_and(|it| it.age.is_some());
+    let has_newer = |volume: &Volume| {
+        copy_of(statuses, volume).is_some_and(|it| it.age.is_some() && it.is_verified)
+    };
     match volume.protection.standby {
         Some(standby) => standby.node != node && has_newer(volume),
         None => volume.primary().is_some_and(|primary| {

@@ -30,6 +30,9 @@ pub(super) fn why_not_automatic(
         Ok(copy) => copy,
         Err(why) => return Some(why),
     };
+    if let Err(why) = check_intact(statuses, volume) {
+        return Some(why);
+    }
     match volume.options().max_loss {
         None => Some(format!("it waits for its node; {command}")),
         // Only the path to the leader is broken.
@@ -83,6 +86,18 @@ pub fn usable_copy(
         "node {from} may still write to volume {name}, because it is not fenced: if {from} is off, run `flotilla node \
          confirm-lost {from}`"
     ))
+}
+
+/// Fails if the standby has found damage in a volume's copy.
+pub fn check_intact(statuses: &Statuses, volume: &Volume) -> Result<(), String> {
+    let name = &volume.spec.name;
+    match copy_of(statuses, volume).and_then(|it| it.damage) {
+        None => Ok(()),
+        Some(why) => Err(format!(
+            "the standby copy of volume {name} is damaged ({why}): restore a backup, or accept that with `flotilla volume \
+             promote {name} --force`"
+        )),
+    }
 }
 
 /// Fails if an operator should move the volume instead, which loses nothing.

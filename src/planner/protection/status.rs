@@ -78,6 +78,12 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
         missing_image(view, volume)
             .map(|it| format!("its standby does not have the image {it} yet")),
     );
+    let damage = copy_of(statuses, volume).and_then(|it| it.damage);
+    all.extend(
+        damage.map(|why| {
+            format!("its standby copy is damaged until its node has repaired it: {why}")
+        }),
+    );
     let is_in_use = options.backup.is_some() || options.replica.is_some();
     for node in node.into_iter().chain(standby).filter(|_| is_in_use) {
         let problem = statuses.get(&node).and_then(|it| it.problem.as_ref());

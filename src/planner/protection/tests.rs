@@ -65,6 +65,7 @@ fn report(world: &World, change: fn(&mut CopyStatus)) -> Statuses {
         silence: Duration::from_secs(10),
         seal: Some(SEAL),
         is_fenced: true,
+        is_verified: true,
         ..CopyStatus::default()
     };
     change(&mut copy);
@@ -76,7 +77,7 @@ type Change = fn(&mut CopyStatus);
 
 #[test]
 fn only_a_young_and_fenced_copy_is_promoted_automatically() {
-    let rows: [(&str, Change, Option<&str>); 9] = [
+    let rows: [(&str, Change, Option<&str>); 10] = [
         ("auto", |_| {}, None),
         ("wait", |_| {}, Some("waits for its node")),
         ("auto,max-loss=5s", |_| {}, Some("older than max-loss")),
@@ -101,6 +102,11 @@ fn only_a_young_and_fenced_copy_is_promoted_automatically() {
             Some("still reaches the standby"),
         ),
         ("auto", |it| it.pairing += 1, Some("is not complete")),
+        (
+            "auto",
+            |it| it.damage = Some(String::new()),
+            Some("--force"),
+        ),
         ("auto", |it| it.epoch = None, Some("confirm-lost")),
         ("wait,fence=false", |_| {}, Some("confirm-lost")),
     ];
@@ -261,10 +267,11 @@ fn a_node_that_misses_only_its_standby_gets_a_new_epoch() {
 }
 
 #[test]
-fn a_former_standby_keeps_its_copy_until_the_new_one_has_one() {
+fn a_former_standby_keeps_its_copy_until_the_new_one_is_verified() {
     let world = world("auto");
-    let rows: [(Change, bool); 3] = [
+    let rows: [(Change, bool); 4] = [
         (|_| {}, true),
+        (|it| it.is_verified = false, false),
         (|it| it.age = None, false),
         (|it| it.pairing += 1, false),
     ];

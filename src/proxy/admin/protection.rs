@@ -7,7 +7,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::check_local_name;
 use bytes::Bytes;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{PromoteRequest, RestoreRequest};
+use flotilla_model::admin_api::{PromoteOptions, RestoreRequest};
 use flotilla_planner::files::stored::all_data;
 use flotilla_planner::protection::backups::Restore;
 use http::StatusCode;
@@ -53,12 +53,8 @@ pub(super) async fn perform(
             respond(protector.restore(restore, caller).await)
         }
         Protection::Promote(volume) => {
-            let request: PromoteRequest = optional(body)?;
-            respond(
-                protector
-                    .promote(&name(volume)?, request.dry_run, &caller)
-                    .await,
-            )
+            let request: PromoteOptions = optional(body)?;
+            respond(protector.promote(&name(volume)?, &request, &caller).await)
         }
         Protection::Job(id) => respond(protector.operation(&id).await),
         Protection::Repository => respond(protector.repository()),

@@ -113,6 +113,9 @@ pub struct Standby {
     pub epoch: u64,
     /// Identifies an attempt to promote the copy. While there is one, the other node gets no lease.
     pub seal: Option<u64>,
+    /// The interval at which the copy is read back.
+    #[serde(default = "check_interval")]
+    pub check_interval: Duration,
 }
 
 /// How a copy is made consistent.
@@ -208,6 +211,8 @@ pub enum Job {
     PruneInPlace(Repository),
     /// Reads all files of volumes, and copies their current content to their standby.
     Flush(BTreeSet<String>),
+    /// Reads standby copies back. Fails unless they are intact. The next [`Job::Flush`] then repairs them.
+    Scrub(BTreeSet<String>),
     /// Makes data the content of a volume.
     Install(Installation),
 }
@@ -224,7 +229,7 @@ impl Job {
             | Self::Verify(repository, _)
             | Self::Prune(repository)
             | Self::PruneInPlace(repository) => Some(&repository.location),
-            Self::Flush(_) | Self::Install(_) => None,
+            Self::Flush(_) | Self::Scrub(_) | Self::Install(_) => None,
         }
     }
 }
@@ -339,6 +344,12 @@ pub struct CopyStatus {
     pub seal: Option<u64>,
     /// The volume's node has stopped its writers, and cannot resume them while that seal lasts.
     pub is_fenced: bool,
+    /// It has been read back, and was intact.
+    #[serde(default)]
+    pub is_verified: bool,
+    /// Why it cannot be trusted until it is repaired.
+    #[serde(default)]
+    pub damage: Option<String>,
 }
 
 /// The result of a job.

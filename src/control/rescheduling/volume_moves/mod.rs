@@ -6,7 +6,7 @@
 //! | transfer the images to the new node | the same |
 //! | stop the containers | the same |
 //! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy restarts |
-//! | instead, if the new node is a volume's standby: send the last changes | the same |
+//! | instead, if the new node is a volume's standby: send the last changes, and read the copy back | the same |
 //! | commit: volumes and containers are on the new node | the containers are recreated from their create specs |
 //! | the former node removes containers and volumes | the same |
 //!
@@ -390,7 +390,8 @@ impl Rescheduler {
         switched.map_err(|error| error.to_string())
     }
 
-    /// Sends the last changes of the volumes whose standby is the destination, and returns those volumes.
+    /// Sends the last changes of the volumes whose standby is the destination, and verifies their copies. Returns those
+    /// volumes.
     async fn flush(&self, term: &Term, moving: &VolumeMove) -> Result<BTreeSet<String>, Error> {
         let cluster = self.core.cluster();
         let pairing = |name: &String| {
@@ -401,9 +402,20 @@ impl Rescheduler {
         let pairings: BTreeMap<_, _> = moving.volumes.iter().filter_map(pairing).collect();
         let volumes: BTreeSet<_> = pairings.keys().cloned().collect();
         if !volumes.is_empty() {
-            self.core
-                .run_on_keeper(term, moving.from, Job::Flush(volumes.clone()))
-                .await?;
+            let flush = || {
+                self.core
+                    .run_on_keeper(term, moving.from, Job::Flush(volumes.clone()))
+            };
+            let scrub = || {
+                self.core
+                    .run_on_keeper(term, moving.to, Job::Scrub(volumes.clone()))
+            };
+            flush().await?;
+            if let Err(error) = scrub().await {
+                tracing::warn!(%error, "repairing a standby copy before a move");
+                flush().await?;
+                scrub().await?;
+            }
         }
         for (name, pairing) in pairings {
             let step = ProtectionStep::Flushed {
