@@ -23,10 +23,15 @@ pub(crate) enum Error {
     ForeignVolume(String),
     /// The volume is not the one from which its standby copy was made.
     #[error(
-        "volume {0} was created again on its node, so its copy is kept: use it with `flotilla volume promote {0}`, or \
-         turn the replica off and on again"
+        "volume {0} was created again on its node, or its disk is not mounted, so its copy is kept: use it with \
+         `flotilla volume promote {0}`, or turn the replica off and on again"
     )]
     Recreated(String),
+    #[error(
+        "the directory of volume {0} was replaced, as when its disk is not mounted: mount it, restore a backup, or \
+         accept the new content with `flotilla volume backup {0} --force`"
+    )]
+    ReplacedDirectory(String),
     #[error("the volume was replaced during the copy")]
     ReplacedDuringCopy,
 

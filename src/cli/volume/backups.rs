@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use flotilla_model::admin_api::{
-    REPOSITORY, Repository, RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob,
+    BackupRequest, REPOSITORY, Repository, RepositoryRequest, RestoreRequest, Snapshot,
+    VOLUME_JOBS, VolumeJob,
 };
 use flotilla_model::resources::Memory;
 use serde::Serialize;
@@ -122,13 +123,14 @@ impl SetRepository {
 pub(super) async fn back_up(
     client: &Client,
     name: &Name,
+    force: bool,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
     let job = run_job(
         client,
         "Backing up",
         &name.path("backup")?,
-        &serde_json::json!({}),
+        &BackupRequest { force },
         out,
     )
     .await?;

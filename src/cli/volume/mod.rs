@@ -47,7 +47,14 @@ enum Command {
     Repository(backups::SetRepository),
 
     /// Back up a volume now
-    Backup(Name),
+    Backup {
+        #[command(flatten)]
+        name: Name,
+
+        /// Accept that the volume's directory was replaced on its node
+        #[arg(long)]
+        force: bool,
+    },
 
     /// List the backups of a volume
     Snapshots {
@@ -112,7 +119,9 @@ impl Volume {
                 Command::Ls(format) => protection::list(client, &format, out).await,
                 Command::Protect(request) => request.run(client, out).await,
                 Command::Repository(request) => request.run(slow, out).await,
-                Command::Backup(name) => backups::back_up(client, &name, out).await,
+                Command::Backup { name, force } => {
+                    backups::back_up(client, &name, force, out).await
+                }
                 Command::Snapshots { name, format } => {
                     backups::list(slow, &name, &format, out).await
                 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_engine::ListKind;
-use flotilla_model::admin_api::{Snapshot, VolumeJob};
+use flotilla_model::admin_api::{BackupRequest, Snapshot, VolumeJob};
 use flotilla_model::{Caller, NodeId, RequestId};
 use flotilla_planner::overlay::protocol::keeper::{
     self, Content, INBOX, Installation, Job, Outcome, Repository, own_volume,
@@ -33,12 +33,13 @@ impl Protector {
     pub async fn back_up(
         self: &Arc<Self>,
         name: String,
+        request: BackupRequest,
         caller: &Caller,
     ) -> Result<VolumeJob, Error> {
         self.ensure_recorded(&name, caller).await?;
         let (this, term) = (Arc::clone(self), self.core.term());
         self.begin_operation(async move {
-            let snapshots = this.back_up_now(&term, &name, true).await?;
+            let snapshots = this.back_up_now(&term, &name, Some(request)).await?;
             Ok((snapshots, None))
         })
         .await
@@ -75,21 +76,23 @@ impl Protector {
     }
 
     /// Backs up a volume with those that share its pause. Trial restores and the repository's upkeep follow when they
-    /// are due. Their failures are shown with the volume.
+    /// are due. Their failures are shown with the volume. A scheduled backup has no `request`.
     pub(super) async fn back_up_now(
         &self,
         term: &Term,
         name: &str,
-        is_manual: bool,
+        request: Option<BackupRequest>,
     ) -> Result<Vec<Snapshot>, Error> {
+        let is_manual = request.is_some();
         let shared = term.protection.repository.read().await;
         let (volume, repository) = (record(&self.core.cluster(), name)?, self.open_repository()?);
         volume.checked_options().map_err(Error::Conflict)?;
         let (node, began) = (primary_of(&volume)?, clock::now());
-        let job = Job::Backup(
-            repository.clone(),
-            self.core.view(|view| backups::sources(view, &volume)),
-        );
+        let mut sources = self.core.view(|view| backups::sources(view, &volume));
+        if let Some(own) = sources.get_mut(name) {
+            own.accepts_new_directory = request.is_some_and(|it| it.force);
+        }
+        let job = Job::Backup(repository.clone(), sources);
         // It keeps the keeper on the node for the later steps.
         let backup = self.core.start_on_keeper(term, node, job)?;
         let outcome = backup.outcome().await;

@@ -92,7 +92,7 @@ impl Protector {
             }
             Work::FailOver(name) => self.fail_over(term, name).await,
             Work::Install(name, pairing) => self.install(term, name, *pairing).await,
-            Work::BackUp(name) => self.back_up_now(term, name, false).await.map(drop),
+            Work::BackUp(name) => self.back_up_now(term, name, None).await.map(drop),
         }
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Staged {
     directory: Directory,
 }
 
-/// A node, and the [identity](crate::host::Volume::identity) of a volume's directory on it.
+/// A node, and the identity of a volume's directory on it.
 pub(super) type Directory = (String, String);
 
 impl Staged {

@@ -134,7 +134,13 @@ fn stage(
 ) -> Result<BTreeMap<String, Staged>> {
     let (host, mut stages, mut identities) = (&context.host, Stages::new(), Vec::new());
     for (name, source) in sources {
-        let volume = host.volume(name)?;
+        let volume = match source.accepts_new_directory {
+            true => host.accept_volume(name)?,
+            false => host.volume(name)?,
+        };
+        if volume.is_replaced {
+            return Err(Error::ReplacedDirectory(name.clone()));
+        }
         stages.insert(
             name.clone(),
             host.stage(STAGES, name, &volume, source.check_interval)?,

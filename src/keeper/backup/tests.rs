@@ -126,6 +126,7 @@ impl Setup {
         let source = Source {
             consistency: Consistency::Pause(Duration::ZERO),
             check_interval: Duration::ZERO,
+            accepts_new_directory: false,
             retention: Some(Retention {
                 last: self.last,
                 ..Retention::default()

@@ -8,11 +8,15 @@
 //! | [`rounds`] | when volumes are copied to their standby, and when a failed copy is retried |
 //! | [`jobs`] | which jobs start |
 //! | [`copies`] | when a standby copy is read back, and whether it can be trusted |
+//! | [`directories`] | whether a volume's directory is still the one that its copies were made from |
+//! | [`install`] | how a copy or a snapshot becomes the content of a volume |
 //!
 //! A time called `now` is the time since the host's boot, and one called `wall` is the time since 1970.
 
 pub mod copies;
+pub mod directories;
 pub mod grants;
+pub mod install;
 pub mod jobs;
 pub mod leases;
 pub mod rounds;

@@ -6,19 +6,20 @@ pub(crate) mod engine;
 pub(crate) mod files;
 pub(crate) mod freezer;
 pub(crate) mod probes;
+mod volumes;
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 use flotilla_switch_protocol::keeper::STATE_DIRECTORY;
 use parking_lot::Mutex;
 
 use self::engine::{Engine, Writer};
 use self::freezer::Freezer;
+use self::volumes::Volume;
 use crate::error::{Error, Result};
 use crate::stage::Stage;
 use crate::tree::IdMap;
@@ -35,13 +36,8 @@ pub(crate) struct Host {
     /// The host's path of that volume.
     mount_point: OnceLock<PathBuf>,
     stopped: Mutex<BTreeSet<String>>,
-}
-
-/// A volume of the node.
-pub(crate) struct Volume {
-    pub(crate) directory: PathBuf,
-    /// Changes if the volume is removed and created again.
-    pub(crate) identity: String,
+    /// Serialises changes to the records of directories.
+    identifying: Mutex<()>,
 }
 
 /// Returns the path of a file in the keeper's volume.
@@ -56,6 +52,7 @@ impl Host {
             freezer: Freezer::open(own_file("frozen.json")),
             own_volume,
             mount_point: OnceLock::new(),
+            identifying: Mutex::new(()),
             stopped: Mutex::new(
                 files::load(&own_file(STOPPED))
                     .ok()
@@ -80,20 +77,6 @@ impl Host {
             Some(IdMap { user, group })
         });
         Ok(ids.unwrap_or_default())
-    }
-
-    pub(crate) fn volume(&self, name: &str) -> Result<Volume> {
-        let missing = || Error::MissingVolume(name.to_owned());
-        let directory = files::of_host(self.engine.mount_point(name)?.ok_or_else(missing)?);
-        let outer = fs::metadata(directory.join(".."))?;
-        let born = outer
-            .created()
-            .ok()
-            .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
-        Ok(Volume {
-            directory,
-            identity: format!("{} {}", outer.ino(), born.unwrap_or_default().as_nanos()),
-        })
     }
 
     /// Opens a volume's stage in the directory `purpose`. See [`Stage::recheck_period`].

@@ -39,7 +39,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub(crate) struct Offer {
     pub(crate) volume: String,
     pub(crate) pairing: u64,
-    /// See [`crate::host::Volume::identity`].
+    /// See [`crate::host::Host::volume`].
     pub(crate) identity: String,
 }
 

@@ -49,8 +49,8 @@ pub use nodes::{
 };
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
 pub use protection::{
-    PromoteOptions, PromoteRequest, Promotion, REPOSITORY, Repository, RepositoryRequest,
-    RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob, VolumeStatus,
+    BackupRequest, PromoteOptions, PromoteRequest, Promotion, REPOSITORY, Repository,
+    RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob, VolumeStatus,
 };
 pub use rebalancing::{Balance, GroupMove, Rebalance, RebalanceRequest, Usage};
 pub use role::{ClientRole, Role};

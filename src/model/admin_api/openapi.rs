@@ -261,6 +261,7 @@ fn protection(api: &mut Api) {
     );
     api.operation("post", &path("backup"), "backUpVolume", "Back up a volume")
         .path("volume", volume)
+        .body::<BackupRequest>()
         .json::<VolumeJob>(200, job)
         .error(409, "The backup has failed.");
     api.operation(

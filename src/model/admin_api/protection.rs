@@ -122,6 +122,15 @@ pub struct Snapshot {
     pub added_bytes: u64,
 }
 
+/// The body of `POST /flotilla/v1/volumes/{volume}/backup`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase", default)]
+pub struct BackupRequest {
+    /// Back up a volume whose directory was replaced on its node. The earlier snapshots then never expire.
+    pub force: bool,
+}
+
 /// The body of `POST /flotilla/v1/volumes/{volume}/restore`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -78,6 +78,7 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
                 .clone()
                 .map_or_else(|| consistency(&options), Consistency::Hook),
             check_interval: check_interval(&options),
+            accepts_new_directory: false,
             retention: options.keep.map(retention),
             created_millis: volume.created.as_millisecond(),
             labels,

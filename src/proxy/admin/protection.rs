@@ -7,7 +7,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::check_local_name;
 use bytes::Bytes;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{PromoteOptions, RestoreRequest};
+use flotilla_model::admin_api::{BackupRequest, PromoteOptions, RestoreRequest};
 use flotilla_planner::files::stored::all_data;
 use flotilla_planner::protection::backups::Restore;
 use http::StatusCode;
@@ -36,7 +36,10 @@ pub(super) async fn perform(
                 .protect(&name(volume)?, &labels_in(body)?, &caller)
                 .await,
         ),
-        Protection::BackUp(volume) => respond(protector.back_up(name(volume)?, &caller).await),
+        Protection::BackUp(volume) => {
+            let request: BackupRequest = optional(body)?;
+            respond(protector.back_up(name(volume)?, request, &caller).await)
+        }
         Protection::Snapshots(volume) => respond(protector.snapshots(name(volume)?).await),
         Protection::Restore(volume) => {
             let request: RestoreRequest = optional(body)?;

@@ -242,6 +242,9 @@ pub struct Source {
     /// See [`Primary::check_interval`].
     #[serde(default = "check_interval")]
     pub check_interval: Duration,
+    /// Back it up even if its directory was replaced.
+    #[serde(default)]
+    pub accepts_new_directory: bool,
     /// The snapshots to keep. `None` keeps all.
     pub retention: Option<Retention>,
     /// When the volume was created, in milliseconds since 1970. It tells volumes of the same name apart.
