@@ -16,6 +16,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, spawn};
 use crate::error::Result;
+use crate::host::stops::Stops;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
@@ -95,7 +96,8 @@ impl Agent for Keeper {
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
             problem,
-            holds_writers: rounds.is_any_running() || context.host.has_stopped(),
+            holds_writers: rounds.is_any_running() || context.host.stops.has_any(),
+            unconfirmed_boot: (context.host.stops.needs_leader()).then(|| clock::boot().to_owned()),
             primaries: rounds.status(&configuration, (&leases, &fenced), clock::monotonic()),
             copies: store.map_or_else(Default::default, |store| {
                 context.grants.status(&configuration, store.generations())
@@ -116,7 +118,9 @@ impl Agent for Keeper {
 
     fn terminate(&mut self) {
         if let Some(context) = self.context.get() {
-            context.host.release_writers();
+            // No container is frozen again while this guard exists.
+            std::mem::forget(context.host.freezer.end_pauses());
+            context.with_situation(Stops::abandon);
         }
     }
 }
@@ -140,7 +144,7 @@ fn clean_up(context: &Context) {
     let mut failure = None;
     loop {
         rounds::check_identities(context);
-        let result = delete_leftovers(context).and(context.host.start_stopped());
+        let result = context.resume_writers().and(delete_leftovers(context));
         let before = std::mem::replace(&mut failure, result.err().map(|it| it.to_string()));
         let mut problem = context.problem.lock();
         if problem.is_none() || *problem == before {

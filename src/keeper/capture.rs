@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use flotilla_switch_protocol::keeper::Consistency;
 
+use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::host::engine::Writer;
 use crate::host::freezer::Reason;
@@ -41,12 +42,12 @@ pub(crate) struct Capture {
 /// Captures volumes. If their options differ, a stop wins over a pause, and the smallest budget applies. The time for
 /// which the writers are held is added to `held`, also after a failure.
 pub(crate) fn capture(
-    host: &Host,
+    context: &Context,
     stages: &mut Stages,
     options: &BTreeMap<&str, &Consistency>,
     held: &mut Duration,
 ) -> Result<Capture> {
-    let (mut budget, mut stops) = (None::<Duration>, false);
+    let (host, mut budget, mut stops) = (&context.host, None::<Duration>, false);
     for (volume, consistency) in options {
         match consistency {
             Consistency::Pause(own) => budget = Some(budget.map_or(*own, |it| it.min(*own))),
@@ -55,7 +56,7 @@ pub(crate) fn capture(
         }
     }
     let capture = match (stops, budget) {
-        (true, _) => with_stop(host, stages, held)?,
+        (true, _) => with_stop(context, stages, held)?,
         (false, Some(budget)) => with_pause(host, stages, budget, held)?,
         (false, None) => pass(host, stages, false)?.capture,
     };
@@ -160,20 +161,23 @@ fn try_pause(
     result
 }
 
-fn with_stop(host: &Host, stages: &mut Stages, held: &mut Duration) -> Result<Capture> {
+fn with_stop(context: &Context, stages: &mut Stages, held: &mut Duration) -> Result<Capture> {
+    let host = &context.host;
     let progress = converge(host, stages, Duration::ZERO)?;
     if progress.is_quiet {
         return Ok(progress.capture);
     }
     let (writers, started) = (host.writers(stages.keys())?, clock::monotonic());
-    let capture = host.while_stopped(&writers, || {
+    let capture = host.stops.during(&writers, || {
         let restarted = host.writers(stages.keys())?;
         frozen_pass(host, stages, &restarted, STOP_BUDGET)
     });
+    let resumed = context.resume_writers();
     let pause = clock::since(started);
     if !writers.is_empty() {
         *held += pause;
     }
+    resumed?;
     Ok(Capture { pause, ..capture? })
 }
 

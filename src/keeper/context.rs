@@ -12,7 +12,8 @@ use flotilla_switch_protocol::keeper::{Configuration, Peer};
 use parking_lot::{Condvar, Mutex};
 
 use crate::error::{Error, Result};
-use crate::host::Host;
+use crate::host::stops::Situation;
+use crate::host::{Host, clock};
 use crate::replica::fence::Fence;
 use crate::replica::grants::Grantor;
 use crate::replica::rounds::Captured;
@@ -45,6 +46,21 @@ impl Context {
     pub(crate) fn peer(&self, node: &str) -> Result<Peer> {
         let peer = self.configuration().peers.get(node).cloned();
         peer.ok_or(Error::UnknownPeer)
+    }
+
+    /// Calls `decide` with what decides whether a stopped container may start.
+    pub(crate) fn with_situation<T>(&self, decide: impl FnOnce(Situation<'_>) -> T) -> T {
+        let configuration = self.configuration();
+        let expired = self
+            .fence
+            .leases()
+            .expired(&configuration, clock::monotonic());
+        decide((&configuration, &expired))
+    }
+
+    /// Starts the containers that are stopped for no copy any more.
+    pub(crate) fn resume_writers(&self) -> Result<()> {
+        self.with_situation(|it| self.host.stops.resume(it))
     }
 
     /// Returns the standby copies. That needs a response from the engine once.

@@ -149,7 +149,7 @@ fn stage(
     }
     let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));
     let captured = capture(
-        host,
+        context,
         &mut stages,
         &options.collect(),
         &mut Duration::default(),

@@ -6,6 +6,7 @@
 //! | [`leases`] | whose writers are frozen or killed, on the volume's node |
 //! | [`grants`] | which leases are granted, on the standby |
 //! | [`rounds`] | when volumes are copied to their standby, and when a failed copy is retried |
+//! | [`resume`] | which stopped containers are started again |
 //! | [`jobs`] | which jobs start |
 //! | [`copies`] | when a standby copy is read back, and whether it can be trusted |
 //! | [`directories`] | whether a volume's directory is still the one that its copies were made from |
@@ -19,6 +20,7 @@ pub mod grants;
 pub mod install;
 pub mod jobs;
 pub mod leases;
+pub mod resume;
 pub mod rounds;
 #[cfg(test)]
 mod testing;

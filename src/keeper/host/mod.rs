@@ -6,12 +6,11 @@ pub(crate) mod engine;
 pub(crate) mod files;
 pub(crate) mod freezer;
 pub(crate) mod probes;
+pub(crate) mod stops;
 mod volumes;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::thread;
 use std::time::Duration;
 
 use flotilla_switch_protocol::keeper::STATE_DIRECTORY;
@@ -19,23 +18,21 @@ use parking_lot::Mutex;
 
 use self::engine::{Engine, Writer};
 use self::freezer::Freezer;
+use self::stops::Stops;
 use self::volumes::Volume;
 use crate::error::{Error, Result};
 use crate::stage::Stage;
 use crate::tree::IdMap;
 use crate::tree::trust::Trust;
 
-/// The containers that the keeper has stopped and has yet to start.
-const STOPPED: &str = "stopped.json";
-
 /// The node.
 pub(crate) struct Host {
     pub(crate) engine: Engine,
     pub(crate) freezer: Freezer,
+    pub(crate) stops: Stops,
     own_volume: String,
     /// The host's path of that volume.
     mount_point: OnceLock<PathBuf>,
-    stopped: Mutex<BTreeSet<String>>,
     /// Serialises changes to the records of directories.
     identifying: Mutex<()>,
 }
@@ -53,12 +50,7 @@ impl Host {
             own_volume,
             mount_point: OnceLock::new(),
             identifying: Mutex::new(()),
-            stopped: Mutex::new(
-                files::load(&own_file(STOPPED))
-                    .ok()
-                    .flatten()
-                    .unwrap_or_default(),
-            ),
+            stops: Stops::open(),
         }
     }
 
@@ -125,56 +117,6 @@ impl Host {
         let volumes = self.mount_point()?.ancestors().nth(2);
         let directory = volumes.unwrap_or(Path::new("/")).join(volume);
         self.engine.writers(volume, &directory, known)
-    }
-
-    /// Stops containers, runs `work`, and starts them again. Those that cannot restart keep running.
-    pub(crate) fn while_stopped<T>(
-        &self,
-        writers: &[Writer],
-        work: impl FnOnce() -> Result<T>,
-    ) -> Result<T> {
-        let writers = || writers.iter().filter(|it| it.can_restart);
-        let mut stopped = self.stopped.lock();
-        stopped.extend(writers().map(|it| it.id.clone()));
-        files::save(&own_file(STOPPED), &*stopped)?;
-        let result = writers().try_for_each(|it| self.engine.order(&it.id, "stop"));
-        let result = result.and_then(|()| work());
-        drop(stopped);
-        self.start_stopped().and(result)
-    }
-
-    /// Starts the containers that this keeper or an earlier one has stopped, unless a copy still needs them stopped.
-    pub(crate) fn start_stopped(&self) -> Result<()> {
-        let Some(mut stopped) = self.stopped.try_lock().filter(|it| !it.is_empty()) else {
-            return Ok(());
-        };
-        let mut result = Ok(());
-        stopped.retain(|id| {
-            let started = self.engine.order(id, "start");
-            started.map_err(|error| result = Err(error)).is_err()
-        });
-        files::save(&own_file(STOPPED), &*stopped)?;
-        result
-    }
-
-    /// Returns true while containers are stopped for a copy.
-    pub(crate) fn has_stopped(&self) -> bool {
-        self.stopped.try_lock().is_none_or(|it| !it.is_empty())
-    }
-
-    /// Resumes all containers that a copy holds, because the process is about to exit.
-    pub(crate) fn release_writers(&self) {
-        std::mem::forget(self.freezer.end_pauses());
-        let stopped: Vec<String> = files::load(&own_file(STOPPED))
-            .ok()
-            .flatten()
-            .unwrap_or_default();
-        // A start would do nothing while the stop is in progress. The engine completes these even if the keeper is killed.
-        thread::scope(|scope| {
-            for id in &stopped {
-                scope.spawn(|| self.engine.order(id, "restart"));
-            }
-        });
     }
 
     fn mount_point(&self) -> Result<&Path> {

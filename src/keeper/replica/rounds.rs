@@ -143,7 +143,7 @@ fn capture_group(context: &Context, group: &Group, held: &mut Duration) -> Resul
         });
     }
     let options = group.iter().map(|(name, it)| (&**name, &it.consistency));
-    let capture = capture(host, &mut stages, &options.collect(), held)?;
+    let capture = capture(context, &mut stages, &options.collect(), held)?;
     // A volume that was removed during the copy would look like one whose files were deleted.
     for offer in &offers {
         if host.volume(&offer.volume)?.identity != offer.identity {

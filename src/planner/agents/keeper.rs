@@ -61,6 +61,9 @@ pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
     }
     let complete = |(node, mut own): (NodeId, Configuration)| {
         (own.cluster, own.node) = (view.settings.cluster.to_string(), node.to_string());
+        own.boot = statuses
+            .get(&node)
+            .and_then(|it| it.unconfirmed_boot.clone());
         let superseded = superseded::superseded_volumes_on(view.cluster, node);
         own.superseded = superseded.map(str::to_owned).collect();
         let copies = statuses

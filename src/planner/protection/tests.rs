@@ -49,6 +49,7 @@ fn idle() -> Status {
         key: PublicKey([0; 32]),
         problem: None,
         holds_writers: false,
+        unconfirmed_boot: None,
         primaries: BTreeMap::new(),
         copies: BTreeMap::new(),
         jobs: BTreeMap::new(),

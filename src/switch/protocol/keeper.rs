@@ -59,6 +59,9 @@ pub struct Configuration {
     pub served_directory: Option<String>,
     /// The jobs, by ID. One that disappears is cancelled.
     pub jobs: BTreeMap<String, Job>,
+    /// Repeats [`Status::unconfirmed_boot`], which shows that this configuration is not from before that boot.
+    #[serde(default)]
+    pub boot: Option<String>,
 }
 
 impl Partial for Configuration {
@@ -288,6 +291,9 @@ pub struct Status {
     pub problem: Option<String>,
     /// A copy has paused or stopped containers, or is about to.
     pub holds_writers: bool,
+    /// The host's boot, if containers that a copy had stopped before it wait for a current configuration.
+    #[serde(default)]
+    pub unconfirmed_boot: Option<String>,
     /// The volumes that it copies, or whose writers it has stopped.
     pub primaries: BTreeMap<String, PrimaryStatus>,
     /// The standby copies that it has or expects.
