@@ -17,6 +17,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::context::{Context, spawn};
 use crate::error::Result;
 use crate::host::stops::Stops;
+use crate::host::watchdog::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
@@ -62,7 +63,7 @@ impl Agent for Keeper {
                 let context = Context {
                     seed,
                     identity,
-                    host: Host::open(volume),
+                    host: Host::open(volume, Heartbeats::start()?),
                     configuration: shared,
                     problem: Mutex::default(),
                     fence,

@@ -3,7 +3,7 @@
 //! Passes run beside the writers until one finds no change, or until little is left. Then the writers are frozen for a
 //! last pass. The result is what `kill -9` would have left.
 //!
-//! **Invariant**: a pause ends at its budget, even if a read or write hangs.
+//! **Invariant**: a pause ends at its budget, even if a read or write hangs. The watchdog ends it if the whole keeper hangs.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -28,6 +28,8 @@ const MAX_OVERRUN: u32 = 4;
 const BYTES_PER_SECOND: f64 = 4e9;
 /// The limit for freezing the containers that a stop leaves running.
 const STOP_BUDGET: Duration = Duration::from_secs(3600);
+/// Less than the watchdog waits beyond a budget.
+const TIMER_TOLERANCE: Duration = Duration::from_millis(50);
 
 /// The stages of volumes that share a pause, by name.
 pub(crate) type Stages = BTreeMap<String, Stage>;
@@ -187,7 +189,7 @@ fn frozen_pass(
     writers: &[Writer],
     budget: Duration,
 ) -> Result<Capture> {
-    let reason = &Reason::copy();
+    let reason = &Reason::copy(budget);
     let (finished, waiting) = sync_channel::<()>(0);
     let started = clock::monotonic();
     let (result, is_late) = thread::scope(|scope| {
@@ -213,7 +215,8 @@ fn frozen_pass(
     // The timer may have fired before the freeze began.
     host.freezer.thaw(reason);
     let (pause, (progress, stayed_frozen)) = (clock::since(started), result?);
-    if is_late && !writers.is_empty() {
+    // After a hang, the timer may not have noticed the time.
+    if (is_late || pause > budget.saturating_add(TIMER_TOLERANCE)) && !writers.is_empty() {
         return Err(Error::OverBudget {
             needed: pause,
             budget,

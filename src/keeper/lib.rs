@@ -37,3 +37,4 @@ mod tree;
 
 pub use agent::Keeper;
 pub use backup::{WORKER_COMMAND, run_worker};
+pub use host::watchdog::{WATCHDOG_COMMAND, run_watchdog};

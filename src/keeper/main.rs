@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use flotilla_keeper::{Keeper, WORKER_COMMAND, run_worker};
+use flotilla_keeper::{Keeper, WATCHDOG_COMMAND, WORKER_COMMAND, run_watchdog, run_worker};
 use flotilla_switch_protocol::agent::KEEPER_MARKER;
 
 fn main() -> ExitCode {
@@ -10,6 +10,7 @@ fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let outcome = match arguments.next().as_deref() {
         Some(WORKER_COMMAND) => run_worker(),
+        Some(WATCHDOG_COMMAND) => run_watchdog(),
         _ => flotilla_agent::run::<Keeper>(arguments),
     };
     match outcome {

@@ -152,7 +152,10 @@ impl Protector {
     fn describe(&self, term: &Term, candidate: &Candidate) -> Result<Promotion, Error> {
         let copies = self.check_all(term, candidate, |view, statuses, volume| {
             let copy = failover::usable_copy(view, statuses, volume)?;
-            Ok((copy.age.unwrap_or_default(), failover::loss(volume, &copy)))
+            Ok((
+                copy.age.unwrap_or_default(),
+                failover::loss(view, volume, &copy),
+            ))
         })?;
         let now = clock::now();
         let taken = copies

@@ -78,7 +78,7 @@ impl Protector {
         match work {
             Work::Record(name) => {
                 let step = self.with_statuses(term, |view, statuses| {
-                    next_step(statuses, &*record(view.cluster, name).ok()?)
+                    next_step(view, statuses, &*record(view.cluster, name).ok()?)
                 });
                 // A promotion marks a volume before it seals it.
                 match step.filter(|_| !term.protection.promoting.contains(name)) {

@@ -7,6 +7,7 @@
 //! | [`grants`] | which leases are granted, on the standby |
 //! | [`rounds`] | when volumes are copied to their standby, and when a failed copy is retried |
 //! | [`resume`] | which stopped containers are started again |
+//! | [`watchdog`] | when a hung keeper's pauses end, and when it is killed |
 //! | [`jobs`] | which jobs start |
 //! | [`copies`] | when a standby copy is read back, and whether it can be trusted |
 //! | [`directories`] | whether a volume's directory is still the one that its copies were made from |
@@ -24,3 +25,4 @@ pub mod resume;
 pub mod rounds;
 #[cfg(test)]
 mod testing;
+pub mod watchdog;

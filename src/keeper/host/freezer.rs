@@ -15,7 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::engine::Writer;
-use super::files;
+use super::watchdog::Heartbeats;
+use super::{clock, files};
 use crate::error::{Error, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -24,16 +25,22 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// Why a container is frozen. It runs again when no reason is left.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Reason {
-    /// The pause with this number.
+    /// A pause. Its number is the end of its budget, in nanoseconds since the boot.
     Copy(u64),
     /// The lease of this volume has expired.
     Fence(String),
 }
 
 impl Reason {
-    pub(crate) fn copy() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self::Copy(NEXT.fetch_add(1, Ordering::Relaxed))
+    /// Returns the reason for a new pause.
+    pub(crate) fn copy(budget: Duration) -> Self {
+        static COUNTER: AtomicU64 = AtomicU64::new(0);
+        let end = clock::monotonic().saturating_add(budget).as_micros();
+        let micros = u64::try_from(end)
+            .unwrap_or(u64::MAX)
+            .min(u64::MAX / 1000 - 1);
+        // The last digits tell pauses apart that end together.
+        Self::Copy(micros * 1000 + COUNTER.fetch_add(1, Ordering::Relaxed) % 1000)
     }
 }
 
@@ -43,14 +50,16 @@ type Frozen = BTreeMap<PathBuf, BTreeSet<Reason>>;
 pub(crate) struct Freezer {
     file: PathBuf,
     frozen: Mutex<Frozen>,
+    heartbeats: Option<Heartbeats>,
 }
 
 impl Freezer {
     /// Ends the pauses of an earlier keeper, and takes over its fences.
-    pub(crate) fn open(file: PathBuf) -> Self {
+    pub(crate) fn open(file: PathBuf, heartbeats: Option<Heartbeats>) -> Self {
         let freezer = Self {
             frozen: Mutex::new(files::load(&file).ok().flatten().unwrap_or_default()),
             file,
+            heartbeats,
         };
         drop(freezer.end_pauses());
         freezer
@@ -65,6 +74,7 @@ impl Freezer {
             }
             let reasons = frozen.entry(cgroup.clone()).or_default();
             if reasons.insert(reason.clone()) {
+                self.announce(&frozen);
                 let recorded = files::save_volatile(&self.file, &*frozen);
                 // A fence must hold even if the disk is full.
                 if matches!(reason, Reason::Copy(_)) {
@@ -115,6 +125,22 @@ impl Freezer {
         volumes.collect()
     }
 
+    /// Tells the watchdog that the keeper works.
+    pub(crate) fn send_heartbeat(&self) {
+        self.announce(&self.frozen.lock());
+    }
+
+    fn announce(&self, frozen: &Frozen) {
+        let end = |(cgroup, reasons): (&PathBuf, &BTreeSet<Reason>)| match reasons.last()? {
+            Reason::Copy(nanos) => Some((cgroup.clone(), Duration::from_nanos(*nanos))),
+            // Fences are sorted last.
+            Reason::Fence(_) => None,
+        };
+        if let Some(heartbeats) = &self.heartbeats {
+            heartbeats.send(&frozen.iter().filter_map(end).collect());
+        }
+    }
+
     fn thaw_where(&self, has_ended: impl Fn(&Reason) -> bool) -> MutexGuard<'_, Frozen> {
         let mut frozen = self.frozen.lock();
         if frozen.values().flatten().any(&has_ended) {
@@ -126,6 +152,7 @@ impl Freezer {
                 }
                 !reasons.is_empty()
             });
+            self.announce(&frozen);
             // With an outdated record, the next keeper only thaws too much.
             let _ = files::save_volatile(&self.file, &*frozen);
         }
@@ -169,7 +196,7 @@ fn parse(listed: &str, container: &str) -> Option<String> {
     Some(path[..end].trim_start_matches('/').to_owned())
 }
 
-fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
+pub(super) fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
     let (file, value) = match (cgroup.join("freezer.state").exists(), is_frozen) {
         (true, true) => ("freezer.state", "FROZEN"),
         (true, false) => ("freezer.state", "THAWED"),
@@ -240,8 +267,8 @@ mod tests {
         let written = || fs::metadata(&log).unwrap().len();
 
         let (freezer, reason) = (
-            Freezer::open(directory.path().join("frozen")),
-            Reason::copy(),
+            Freezer::open(directory.path().join("frozen"), None),
+            Reason::copy(Duration::ZERO),
         );
         freezer.freeze(&reason, &writers).unwrap();
         freezer.wait(&reason);
@@ -275,11 +302,11 @@ mod tests {
         let all = [copied, fenced.clone(), paused];
         let states = || all.each_ref().map(|it| is_requested(&it.cgroup));
         let (file, fence) = (directory.path().join("frozen"), Reason::Fence("v".into()));
-        let first = Freezer::open(file.clone());
-        first.freeze(&Reason::copy(), &all).unwrap();
+        let first = Freezer::open(file.clone(), None);
+        first.freeze(&Reason::copy(Duration::ZERO), &all).unwrap();
         first.freeze(&fence, &[fenced]).unwrap();
         assert_eq!(states(), [true; 3]);
-        let next = Freezer::open(file);
+        let next = Freezer::open(file, None);
         assert_eq!(states(), [false, true, true]);
         next.thaw(&fence);
         assert_eq!(states(), [false, false, true]);

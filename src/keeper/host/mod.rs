@@ -8,6 +8,7 @@ pub(crate) mod freezer;
 pub(crate) mod probes;
 pub(crate) mod stops;
 mod volumes;
+pub(crate) mod watchdog;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -20,6 +21,7 @@ use self::engine::{Engine, Writer};
 use self::freezer::Freezer;
 use self::stops::Stops;
 use self::volumes::Volume;
+use self::watchdog::Heartbeats;
 use crate::error::{Error, Result};
 use crate::stage::Stage;
 use crate::tree::IdMap;
@@ -43,10 +45,10 @@ pub(crate) fn own_file(name: &str) -> PathBuf {
 }
 
 impl Host {
-    pub(crate) fn open(own_volume: String) -> Self {
+    pub(crate) fn open(own_volume: String, heartbeats: Heartbeats) -> Self {
         Self {
             engine: Engine,
-            freezer: Freezer::open(own_file("frozen.json")),
+            freezer: Freezer::open(own_file("frozen.json"), Some(heartbeats)),
             own_volume,
             mount_point: OnceLock::new(),
             identifying: Mutex::new(()),

@@ -100,6 +100,7 @@ pub(crate) fn enforce(context: &Context) {
         for volume in &freezer.fenced() - &expired {
             freezer.thaw(&Reason::Fence(volume));
         }
+        freezer.send_heartbeat();
         thread::sleep(CHECK_INTERVAL);
     }
 }

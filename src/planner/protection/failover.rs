@@ -37,7 +37,7 @@ pub(super) fn why_not_automatic(
         None => Some(format!("it waits for its node; {command}")),
         // Only the path to the leader is broken.
         Some(_) if copy.silence < SILENCE => Some("its node still reaches the standby".to_owned()),
-        Some(limit) if loss(volume, &copy) > limit => {
+        Some(limit) if loss(view, volume, &copy) > limit => {
             Some(format!("its copy is older than max-loss; {command} anyway"))
         }
         Some(_) => None,
@@ -45,12 +45,25 @@ pub(super) fn why_not_automatic(
 }
 
 /// Returns the period whose writes the copy lacks. Only a node that obeys the lease stops writing when it falls silent.
-pub fn loss(volume: &Volume, copy: &CopyStatus) -> Duration {
+pub fn loss(view: &View<'_>, volume: &Volume, copy: &CopyStatus) -> Duration {
     let age = copy.age.unwrap_or_default();
-    match can_be_fenced(volume, copy) {
-        true => age.saturating_sub(copy.silence.saturating_add(copy.earlier_silence)),
-        false => age,
+    if !can_be_fenced(volume, copy) {
+        return age;
     }
+    let silence = copy.silence.saturating_add(copy.earlier_silence);
+    // If the node outlived its keeper, nothing has stopped its writers.
+    let node = volume.primary().and_then(|it| view.inventory.node(it));
+    let absence = node
+        .filter(|it| !it.health.may_still_run)
+        .map(|it| match it.is_up() {
+            true => Duration::ZERO,
+            false => view
+                .now
+                .duration_since(it.health.last_seen)
+                .try_into()
+                .unwrap_or_default(),
+        });
+    age.saturating_sub(absence.map_or(silence, |it| it.min(silence)))
 }
 
 fn can_be_fenced(volume: &Volume, copy: &CopyStatus) -> bool {

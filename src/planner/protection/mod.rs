@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api_compat::volumes::protection::Options;
+use flotilla_model::inventory::Liveness;
 use flotilla_model::{NodeId, Realm, Volume};
 use flotilla_state::protection::{self, ProtectionStep};
 use flotilla_switch_protocol::keeper::{
@@ -26,6 +27,9 @@ use flotilla_switch_protocol::lease::SILENCE;
 use crate::agents::ingress::remote_address;
 use crate::overlay::Program;
 use crate::view::{View, images, overlay};
+
+/// How long a node that responds may leave its lease unrenewed. It exceeds the timeout of the slowest health probe.
+const ABANDONED_LEASE: Duration = Duration::from_secs(30);
 
 /// The latest reports of the keepers on reachable nodes.
 pub type Statuses = BTreeMap<NodeId, Status>;
@@ -64,7 +68,7 @@ pub fn decide(
         let Some(node) = volume.primary().filter(|_| !is_promoting(name)) else {
             continue;
         };
-        if next_step(statuses, volume).is_some() {
+        if next_step(view, statuses, volume).is_some() {
             all.insert(Work::Record(name.clone()));
         } else if failover::is_due(view, statuses, volume) {
             all.insert(Work::FailOver(name.clone()));
@@ -80,7 +84,7 @@ pub fn decide(
 }
 
 /// Returns the change that a volume's record needs, provided that no promotion is in progress.
-pub fn next_step(statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
+pub fn next_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
     let standby = volume.protection.standby?;
     if let Some(seal) = standby.seal {
         return Some(ProtectionStep::Unseal(seal));
@@ -93,6 +97,15 @@ pub fn next_step(statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep>
     if let Some(identity) = identity.filter(|_| volume.protection.identity.is_none()) {
         let pairing = standby.pairing;
         return Some(ProtectionStep::Identify { pairing, identity });
+    }
+    // Its node runs, but no keeper enforces the lease there, so the standby's silence proves nothing.
+    let is_abandoned =
+        |copy: CopyStatus| copy.epoch == Some(standby.epoch) && copy.silence >= ABANDONED_LEASE;
+    let node = view.inventory.node(volume.primary()?);
+    if node.is_some_and(|it| it.health.liveness == Liveness::Ready)
+        && copy_of(statuses, volume).is_some_and(is_abandoned)
+    {
+        return Some(ProtectionStep::EndEpoch(standby.epoch));
     }
     // Its node reaches the leader but not the standby, so it may keep running.
     let (epoch, silence) = primary_status(statuses, volume)?.lease?;

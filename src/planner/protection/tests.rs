@@ -113,7 +113,7 @@ fn only_a_young_and_fenced_copy_is_promoted_automatically() {
     ];
     for (number, (policy, change, expected)) in rows.into_iter().enumerate() {
         let mut world = world(policy);
-        world.loses(1);
+        lose(&mut world, 7200);
         let statuses = report(&world, change);
         let why = world.view(|view| failover::why_not_automatic(view, &statuses, volume(&world)));
         let is_expected = match (&why, expected) {
@@ -124,14 +124,39 @@ fn only_a_young_and_fenced_copy_is_promoted_automatically() {
     }
 }
 
+/// Takes the volume's node down. It last responded this many seconds ago.
+fn lose(world: &mut World, seconds: i64) {
+    world.loses(1);
+    world.sees(1, |it| {
+        it.health.last_seen = Timestamp::from_second(-seconds).unwrap()
+    });
+}
+
 #[test]
-fn a_node_without_a_lease_may_have_written_since_it_fell_silent() {
-    let world = world("auto");
-    let rows: [(Change, u64); 2] = [(|_| {}, 10), (|it| it.epoch = None, 20)];
-    for (change, expected) in rows {
+fn a_node_without_a_lease_or_a_keeper_may_have_written_since_it_fell_silent() {
+    let rows: [(Change, i64, u64); 3] = [
+        (|_| {}, 11, 10),
+        (|it| it.epoch = None, 11, 20),
+        (|_| {}, 3, 17),
+    ];
+    for (change, absence, expected) in rows {
+        let mut world = world("auto");
+        lose(&mut world, absence);
         let copy = copy_of(&report(&world, change), volume(&world)).unwrap();
-        assert_eq!(failover::loss(volume(&world), &copy).as_secs(), expected);
+        let loss = world.view(|view| failover::loss(view, volume(&world), &copy));
+        assert_eq!(loss.as_secs(), expected);
     }
+}
+
+#[test]
+fn a_lease_that_no_keeper_enforces_ends() {
+    let mut world = world("auto");
+    let epoch = volume(&world).protection.standby.unwrap().epoch;
+    let statuses = report(&world, |it| it.silence = ABANDONED_LEASE);
+    let step = |world: &World| world.view(|view| next_step(view, &statuses, volume(world)));
+    assert_eq!(step(&world), Some(ProtectionStep::EndEpoch(epoch)));
+    world.loses(1);
+    assert_eq!(step(&world), None);
 }
 
 #[test]
@@ -142,7 +167,9 @@ fn a_new_standby_gets_only_the_directory_that_the_last_one_had() {
         let name = "data".to_owned();
         world.apply(Command::ProtectVolume { name, step });
     };
-    let step = next_step(&statuses, volume(&world)).unwrap();
+    let step = world
+        .view(|view| next_step(view, &statuses, volume(&world)))
+        .unwrap();
     apply(&mut world, step);
     for (node, expected) in [(Some(node(3)), Some("first")), (None, None)] {
         let previous = volume(&world).protection.standby.map(|it| it.pairing);
@@ -263,7 +290,10 @@ fn a_node_that_misses_only_its_standby_gets_a_new_epoch() {
             },
         )]
         .into();
-        assert_eq!(next_step(&statuses, volume(&world)), expected);
+        assert_eq!(
+            world.view(|view| next_step(view, &statuses, volume(&world))),
+            expected
+        );
     }
 }
 
