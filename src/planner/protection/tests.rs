@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
+use flotilla_model::admin_api::Disk;
+use flotilla_model::disk::DiskStatus;
 use flotilla_model::{Resources, VolumeSpec};
-use flotilla_state::{Command, Reservation};
+use flotilla_state::monitoring::MonitoringStep;
+use flotilla_state::{Command, MoveReason, Reservation};
 use flotilla_switch_protocol::agent::PublicKey;
 use flotilla_switch_protocol::keeper::{Location, PrimaryStatus};
 use jiff::Timestamp;
 
 use super::*;
+use crate::scheduler::{NodeLossPlan, Scheduler};
 use crate::view::testing::{World, node, reservation};
 
 const SEAL: u64 = 7;
@@ -319,6 +323,32 @@ fn a_former_standby_keeps_its_copy_until_the_new_one_is_verified() {
         };
         assert_eq!([discards(2), discards(3)], [false, is_discarded]);
     }
+}
+
+#[test]
+fn a_full_disk_does_not_block_a_promotion() {
+    let mut world = world("auto");
+    let disk = Disk {
+        used_bytes: 91,
+        free_bytes: 9,
+        ..Disk::default()
+    };
+    let status = DiskStatus {
+        volumes: Some(disk),
+        ..DiskStatus::default()
+    };
+    let step = MonitoringStep::SetDisks {
+        node: node(2),
+        status,
+    };
+    world.apply(Command::StepMonitoring { step });
+    let plan = NodeLossPlan::new(node(1), MoveReason::Lost, std::iter::empty());
+    let groups = world.view(|view| {
+        let mut scheduler = Scheduler::default();
+        scheduler.refresh(view, [1, 2, 3].map(node).into());
+        scheduler.standby_groups(view, &plan, None)
+    });
+    assert_eq!(groups[0].obstacle, None);
 }
 
 #[test]

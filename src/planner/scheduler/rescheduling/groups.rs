@@ -35,6 +35,7 @@ impl Group {
             for (name, amount) in requested.generic.iter() {
                 request.generic.add(name, amount);
             }
+            request.tolerates_full_disk |= requested.tolerates_full_disk;
             request.platform = request.platform.or(requested.platform);
             request.ports.extend(requested.ports);
             request.constraints.extend(requested.constraints);

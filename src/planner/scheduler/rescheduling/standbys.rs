@@ -149,12 +149,18 @@ impl Scheduler {
                 is_able(node) && is_allowed(node)
             })
         };
-        let there = fit(&group.request, &|node| Some(node) == current);
-        let best = there.clone().or_else(|_| fit(&group.request, &is_safe));
-        let best = best
-            .or_else(|_| fit(&group.request, &|_| true))
-            .ok()
-            .or(current);
+        // A full disk is a reason to choose another standby, but not to refuse the copy that is there.
+        let with_tolerance = |tolerates_full_disk| Request {
+            tolerates_full_disk,
+            ..group.request.clone()
+        };
+        let is_current = |node| Some(node) == current;
+        let (there, request) = (
+            fit(&with_tolerance(true), &is_current),
+            with_tolerance(false),
+        );
+        let best = fit(&request, &is_current).or_else(|_| fit(&request, &is_safe));
+        let best = best.or_else(|_| fit(&request, &|_| true)).ok().or(current);
         let best = best.or_else(|| fit(&Request::default(), &|_| true).ok());
         if let Some(node) = best {
             added
