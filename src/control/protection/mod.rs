@@ -19,10 +19,11 @@ mod standbys;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use api_compat::protocol::error::ApiError;
+use api_compat::volumes::protection::BackupSchedule;
 use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
 use flotilla_model::{Caller, NodeId, Realm, RequestId, Volume};
@@ -38,6 +39,9 @@ use parking_lot::Mutex;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
+
+/// A backup that takes this long is never reported as slow.
+const MIN_BACKUP_TIME: Duration = Duration::from_mins(1);
 
 /// Produces what `flotilla backup` writes.
 pub struct StateSource(pub Box<dyn Fn() -> BoxStream<'static, io::Result<Bytes>> + Send + Sync>);
@@ -111,10 +115,17 @@ impl Protector {
                 true => protection::volumes(view.cluster).collect(),
                 false => view.cluster.volumes().filter(is_listed).collect(),
             };
-            volumes
-                .iter()
-                .map(|it| status_of(&term, view, statuses, it))
-                .collect()
+            let status = |volume: &&Arc<Volume>| {
+                let mut status = status_of(&term, view, statuses, volume);
+                // Only the leader gets reports.
+                if term.ensure_current().is_ok() {
+                    status
+                        .problems
+                        .extend(status::silent_keepers(view, statuses, volume));
+                }
+                status
+            };
+            volumes.iter().map(status).collect()
         })
     }
 
@@ -213,12 +224,22 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
     let choice = volume
         .primary()
         .filter(|_| volume.is_replicated() && volume.protection.standby.is_none());
-    let has_failed = (state.attempts.lock().iter())
-        .any(|(work, it)| matches!(work, Work::BackUp(_)) && it.error.is_some());
+    let now = clock::instant();
+    let is_overdue = |attempt: &rounds::Attempt| match volume.options().backup {
+        Some(BackupSchedule::Every(interval)) => {
+            attempt.has_run_for(interval.max(MIN_BACKUP_TIME), now)
+        }
+        Some(BackupSchedule::Cron(_)) | None => false,
+    };
+    let has_news = (state.attempts.lock().iter()).any(|(work, it)| {
+        matches!(work, Work::BackUp(_)) && (it.error.is_some() || is_overdue(it))
+    });
     // A group's backup has the name of its first volume.
-    let backup = has_failed
+    let backup = has_news
         .then(|| sources(view, volume).into_keys().next().map(Work::BackUp))
         .flatten();
+    let is_late =
+        (backup.as_ref()).is_some_and(|it| state.attempts.lock().get(it).is_some_and(is_overdue));
     let own = backup
         .into_iter()
         .chain([Work::FailOver(name.clone())])
@@ -227,6 +248,9 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
     let mut failures: Vec<_> = own
         .filter_map(|it| state.attempts.lock().get(&it)?.error.clone())
         .collect();
+    failures.extend(
+        is_late.then(|| "its backup, with any hook, takes longer than its interval".to_owned()),
+    );
     let obstacle = state.obstacles.lock().get(name).cloned();
     let obstacle = obstacle.filter(|_| volume.protection.standby.is_some());
     failures.extend(obstacle.map(|why| format!("its copy cannot be promoted: {why}")));

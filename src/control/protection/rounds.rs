@@ -29,7 +29,14 @@ pub(super) struct Attempt {
     pub(super) is_running: bool,
     pub(super) error: Option<String>,
     delay: Duration,
+    /// When the next attempt is due, or when the current one began.
     next: Instant,
+}
+
+impl Attempt {
+    pub(super) fn has_run_for(&self, time: Duration, now: Instant) -> bool {
+        self.is_running && now.saturating_duration_since(self.next) > time
+    }
 }
 
 impl Protector {

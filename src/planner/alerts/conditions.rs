@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{
     BACKUP_STALE, CERTIFICATE_EXPIRING, CONTAINER_LOOP, CRASH_LOOP, Condition, DISK_FILLING,
     MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL, QUORUM_AT_RISK, REPLICA_STALE, ROLLBACK,
-    Rule, TASK_PENDING, UPDATE_PAUSED,
+    Rule, TASK_PENDING, UPDATE_PAUSED, VOLUME_PROBLEM,
 };
 use crate::view::View;
 
@@ -233,6 +233,10 @@ impl Findings<'_> {
         let Some(volume) = self.view.cluster.volume(Realm::DEFAULT, name) else {
             return;
         };
+        if !status.problems.is_empty() {
+            let message = format!("volume {name}: {}", status.problems.join("; "));
+            self.add(VOLUME_PROBLEM, ("volume", name), &message);
+        }
         // A volume that no container has used yet has no data.
         if status.node.is_none() {
             return;

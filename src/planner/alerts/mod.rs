@@ -59,6 +59,7 @@ const UPDATE_PAUSED: Rule = rule("UpdatePaused", true, 0, 0);
 const DISK_FILLING: Rule = rule("DiskFilling", true, 0, 5);
 const BACKUP_STALE: Rule = rule("BackupStale", true, 0, 5);
 const REPLICA_STALE: Rule = rule("ReplicaStale", true, 60, 5);
+const VOLUME_PROBLEM: Rule = rule("VolumeProblem", true, 60, 5);
 const CERTIFICATE_EXPIRING: Rule = rule("CertificateExpiring", false, 0, 5);
 
 /// Something that is wrong now.

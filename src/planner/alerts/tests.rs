@@ -1,10 +1,10 @@
 //! Tests which alerts follow from a state, when they begin and end, and what the webhook is told.
 
-use flotilla_model::admin_api::{Disk, Manager, ManagerRole};
+use flotilla_model::admin_api::{Disk, Manager, ManagerRole, VolumeStatus};
 use flotilla_model::disk::DiskStatus;
 use flotilla_model::monitoring_settings::AlertFormat;
 use flotilla_model::policy_settings::set_policy;
-use flotilla_model::{Resources, ServiceId};
+use flotilla_model::{Resources, ServiceId, VolumeSpec};
 use flotilla_state::Command;
 use flotilla_state::monitoring::MonitoringStep;
 
@@ -85,6 +85,26 @@ fn nodes_and_services_have_alerts() {
             &format!("TaskPending {service}")
         ]
     );
+}
+
+#[test]
+fn every_problem_of_a_volume_has_an_alert() {
+    let (mut world, spec) = (world(), VolumeSpec::plain("data"));
+    world.apply(Command::AddVolume {
+        spec,
+        on: None,
+        is_created: false,
+    });
+    let status = VolumeStatus {
+        name: "data".to_owned(),
+        problems: vec!["the trial restore has failed".to_owned()],
+        ..VolumeStatus::default()
+    };
+    let facts = Facts {
+        volumes: vec![status],
+        ..Facts::default()
+    };
+    assert_eq!(found(&world, &facts), ["VolumeProblem data"]);
 }
 
 #[test]

@@ -50,6 +50,27 @@ pub fn of(
     }
 }
 
+/// Returns a problem for each keeper that a volume needs, whose node is up, and which sends no reports.
+pub fn silent_keepers(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String> {
+    let has_backups =
+        volume.options().backup.is_some() && protection::repository(view.cluster).is_some();
+    let standby = volume.protection.standby.map(|it| it.node);
+    let own = volume
+        .primary()
+        .filter(|_| has_backups || standby.is_some());
+    let is_silent =
+        |node: &_| !statuses.contains_key(node) && keeper_obstacle(view, *node).is_none();
+    let silent = own.into_iter().chain(standby).filter(is_silent);
+    silent
+        .map(|node| {
+            format!(
+                "the keeper on node {} does not respond",
+                view.node_name(node)
+            )
+        })
+        .collect()
+}
+
 fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String> {
     let options = match volume.checked_options() {
         Ok(options) => options,
@@ -73,6 +94,16 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
     }
     if options.max_loss.is_some() && options.replica.is_none() {
         all.push("automatic failover needs the option replica".to_owned());
+    }
+    if options
+        .max_loss
+        .zip(options.replica)
+        .is_some_and(|(limit, interval)| limit <= interval)
+    {
+        all.push(
+            "automatic failover needs a max-loss that is longer than the interval of the replica"
+                .to_owned(),
+        );
     }
     all.extend(
         missing_image(view, volume)

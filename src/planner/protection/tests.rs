@@ -352,6 +352,20 @@ fn a_full_disk_does_not_block_a_promotion() {
 }
 
 #[test]
+fn options_that_cannot_work_together_are_reported() {
+    for (policy, expected) in [("auto,max-loss=10s", true), ("auto,max-loss=20s", false)] {
+        let world = world(policy);
+        let found =
+            world.view(|view| status::of(view, &Statuses::new(), volume(&world), Vec::new()));
+        assert_eq!(
+            found.problems.concat().contains("max-loss"),
+            expected,
+            "{policy}"
+        );
+    }
+}
+
+#[test]
 fn a_standby_without_the_image_is_reported() {
     let mut world = world("auto");
     let item = serde_json::json!({"Image": "it:1", "ImageID": "sha256:a"});
