@@ -12,7 +12,7 @@ use flotilla_model::admin_api::CollectedImage;
 use flotilla_model::monitoring_settings::IMAGE_GC_PERCENT;
 use flotilla_model::resources::Memory;
 use flotilla_planner::disks::collection::{
-    Candidate, Collection, LAST_COPIES, excess, spec_images,
+    Candidate, Collection, LAST_COPIES, excess, is_one_of, spec_images,
 };
 use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_runtime::clock;
@@ -123,7 +123,10 @@ impl Disks {
             if image.kept.is_none() {
                 image.kept = match bytes {
                     0 => Some("enough space is free".to_owned()),
-                    _ if !self.are_in_registries(host, &needs_registry).await => {
+                    _ if !self
+                        .are_in_registries(host, &needs_registry, &image.tags)
+                        .await =>
+                    {
                         Some(LAST_COPIES.to_owned())
                     }
                     _ if run.is_dry => None,
@@ -156,23 +159,26 @@ impl Disks {
         })
     }
 
-    /// Returns true if the node's engine finds all these digests in their registries, without credentials.
-    async fn are_in_registries(&self, host: &Host, digests: &[String]) -> bool {
+    /// Returns true if the node's engine finds all these digests in their registries, without credentials, and each tag
+    /// stands for one of them there. Without digests, nothing needs to be confirmed.
+    async fn are_in_registries(&self, host: &Host, digests: &[String], tags: &[String]) -> bool {
         self.unconfirmed
             .lock()
             .retain(|_, until| clock::instant() < *until);
-        for digest in digests {
-            if self.unconfirmed.lock().contains_key(digest) {
-                return false;
-            }
-            if host
-                .within(REGISTRY_TIMEOUT, host.inspect_distribution(digest))
-                .await
-                .is_err()
-            {
+        let Some(key) = digests.first().map(|it| format!("{it} {tags:?}")) else {
+            return true;
+        };
+        if self.unconfirmed.lock().contains_key(&key) {
+            return false;
+        }
+        for reference in digests.iter().chain(tags) {
+            let found = host
+                .within(REGISTRY_TIMEOUT, host.inspect_distribution(reference))
+                .await;
+            if !found.is_ok_and(|body| is_one_of(&body, digests)) {
                 self.unconfirmed
                     .lock()
-                    .insert(digest.clone(), clock::deadline(REGISTRY_RETRY_DELAY));
+                    .insert(key, clock::deadline(REGISTRY_RETRY_DELAY));
                 return false;
             }
         }

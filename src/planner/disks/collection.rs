@@ -30,7 +30,7 @@ pub const LAST_COPIES: &str = "one of the last two copies, and no registry is kn
 pub struct Candidate {
     /// The image, with the reason if it must stay.
     pub image: CollectedImage,
-    /// The digests that registries must confirm before it is removed.
+    /// The digests that registries must confirm before it is removed. They must confirm its tags too, which may be local.
     pub needs_registry: Vec<String>,
 }
 
@@ -54,6 +54,13 @@ pub fn excess(disk: Disk, threshold: u8, has_begun: bool) -> Option<u64> {
     let allowed = disk.total_bytes() / 100 * u64::from(target);
     let start = if has_begun { target } else { threshold };
     (disk.percent() >= start).then(|| disk.used_bytes.saturating_sub(allowed).max(1))
+}
+
+/// Returns true if an engine's response about an image in a registry has one of these digests.
+pub fn is_one_of(distribution: &[u8], digests: &[String]) -> bool {
+    let response: serde_json::Value = serde_json::from_slice(distribution).unwrap_or_default();
+    let mut own = digests.iter().filter_map(|it| it.split_once('@'));
+    own.any(|(_, digest)| response["Descriptor"]["digest"] == digest)
 }
 
 /// Returns the image references in the current and previous specs of all services.

@@ -11,7 +11,7 @@ use flotilla_state::monitoring::MonitoringStep;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::collection::{Collection, LAST_COPIES, excess, spec_images};
+use super::collection::{Collection, LAST_COPIES, excess, is_one_of, spec_images};
 use super::records::{self, ImageNotes};
 use super::{check, log_limit};
 use crate::view::testing::{World, node};
@@ -120,6 +120,18 @@ fn an_image_that_is_needed_stays() {
             "it:latest: a service or its rollback needs it"
         ]
     );
+}
+
+#[test]
+fn a_tag_that_stands_for_another_image_in_its_registry_is_not_confirmed() {
+    let response = |digest: &str| json!({"Descriptor": {"digest": digest}}).to_string();
+    let found = [
+        response("sha256:11"),
+        response("sha256:22"),
+        "{}".to_owned(),
+    ]
+    .map(|it| is_one_of(it.as_bytes(), &["app@sha256:11".to_owned()]));
+    assert_eq!(found, [true, false, false]);
 }
 
 #[test]
