@@ -45,13 +45,13 @@ impl Files {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let before = std::mem::take(&mut cache);
-            log(self.collect_once(before, &mut cache).await);
+            self.collect_once(before, &mut cache).await;
         }
     }
 
-    async fn collect_once(&self, mut before: Cache, cache: &mut Cache) -> Result<(), Error> {
+    async fn collect_once(&self, mut before: Cache, cache: &mut Cache) {
         let cluster = self.core.cluster();
-        let mut used = Vec::new();
+        let (mut used, mut unreadable) = (Vec::new(), Vec::new());
         for placement in cluster.placements().filter(|it| it.if_lost.has_files) {
             let mounts = match before.mounts.remove(&placement.request) {
                 Some(mounts) => mounts,
@@ -59,7 +59,12 @@ impl Files {
                     Err(_) if self.core.cluster().placement(placement.request).is_none() => {
                         continue;
                     }
-                    mounts => mounts?,
+                    Err(error) => {
+                        tracing::warn!(container = placement.name, %error, "failed to read which uploaded files a container uses");
+                        unreadable.push(placement);
+                        continue;
+                    }
+                    Ok(mounts) => mounts,
                 },
             };
             for mount in mounts
@@ -83,7 +88,9 @@ impl Files {
             log(self.forget_if_gone(node, volume).await);
         }
         let unused = self.core.view_of(&cluster, |view| {
-            stored::unused(view, used.iter().map(|(node, mount)| (*node, mount)))
+            let mut unused = stored::unused(view, used.iter().map(|(node, mount)| (*node, mount)));
+            unused.retain(|item| !unreadable.iter().any(|it| stored::may_need(view, it, item)));
+            unused
         });
         let is_receiving = self.receiving.contains(&());
         self.expiry.lock().retain(|item, _| {
@@ -101,7 +108,6 @@ impl Files {
                 log(self.remove(&item).await);
             }
         }
-        Ok(())
     }
 
     async fn remove(&self, item: &Item) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api_compat::extensions::labels;
 use flotilla_model::admin_api::{StoredKind, StoredPath};
 use flotilla_model::files::{Bind, FileMount, Origin, Project, Storage, Upload, paths};
-use flotilla_model::{Availability, Caller, Digest, NodeId, TeamName};
+use flotilla_model::{Availability, Caller, Digest, NodeId, Placement, TeamName};
 use flotilla_state::uploads;
 
 use crate::scheduler::Pin;
@@ -208,6 +208,16 @@ pub fn unused<'a>(
         }
     }
     items
+}
+
+/// Returns true if a container whose mounts cannot be read might need an item.
+pub fn may_need(view: &View<'_>, placement: &Placement, item: &Item) -> bool {
+    match item {
+        Item::Copy(node, _) => *node == placement.node,
+        Item::Upload(id) => {
+            uploads::all(view.cluster).any(|it| it.id == *id && it.at <= placement.at)
+        }
+    }
 }
 
 /// Returns the list for the admin API.
