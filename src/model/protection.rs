@@ -122,6 +122,11 @@ impl Volume {
         self.protection.standby.is_some() || self.options().replica.is_some()
     }
 
+    /// Returns true if it has scheduled backups or a standby. Only a request that names it removes such a volume.
+    pub fn is_kept_in_prunes(&self) -> bool {
+        self.is_replicated() || self.options().backup.is_some()
+    }
+
     /// Returns its node, if its data is there.
     pub fn primary(&self) -> Option<NodeId> {
         let is_created = matches!(

@@ -1,6 +1,7 @@
-//! Decides which records a prune removes: those of volumes that no node has.
+//! Decides which volumes and records a prune removes, where no engine decides that.
 //!
-//! **Invariant**: the rules are those by which an engine prunes its own volumes.
+//! **Invariant**: the rules are those by which an engine prunes its own volumes, except that the data of bind
+//! mounts and protected volumes are kept.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::files::Storage;
-use flotilla_model::{LOCAL_DRIVER, TeamName, Volume, VolumeSpec};
+use flotilla_model::{LOCAL_DRIVER, NodeId, Realm, TeamName, Volume, VolumeSpec};
+use flotilla_state::{Cluster, protection};
 
 use super::lookup::is_unbound;
 use crate::view::{View, volumes};
@@ -29,8 +31,7 @@ pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, 
     Ok(volumes.map(|volume| volume.spec.name.clone()).collect())
 }
 
-/// Returns the names of a team's volumes that the filters select, whether or not they are in use. The data of bind
-/// mounts is kept.
+/// Returns the names of a team's volumes that the filters select, whether or not they are in use.
 pub fn of_team(
     view: &View<'_>,
     team: &TeamName,
@@ -49,10 +50,31 @@ pub fn of_team(
         .cluster
         .volumes()
         .filter(|it| it.team.as_ref() == Some(team) && is_on_wanted_node(it));
-    let own = own.filter(|it| {
-        is_selected(&it.spec, wanted, all) && Storage::of_volume(&it.spec.name).is_none()
-    });
+    let own = own
+        .filter(|it| is_selected(&it.spec, wanted, all) && !is_kept(view.cluster, &it.spec.name));
     Ok(own.map(|it| it.spec.name.clone()).collect())
+}
+
+/// Returns true for a volume that never counts as unused: the data of a bind mount, or a protected volume.
+pub fn is_kept(cluster: &Cluster, name: &str) -> bool {
+    let record = cluster.volume(Realm::DEFAULT, name);
+    Storage::of_volume(name).is_some() || record.is_some_and(|it| it.is_kept_in_prunes())
+}
+
+/// Returns true if a node's engine might prune a protected volume. It knows nothing about that protection.
+pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bool, ApiError> {
+    let all = wanted.bool_or("all", false)?;
+    let mut own = protection::volumes(cluster).filter(|it| it.location.bound() == Some(node));
+    Ok(own.any(|it| it.is_kept_in_prunes() && is_selected(&it.spec, wanted, all)))
+}
+
+/// Returns true if a prune removes a volume that no container mounts.
+pub fn is_pruned(cluster: &Cluster, spec: &VolumeSpec, wanted: &Filters) -> bool {
+    is_selected(
+        spec,
+        wanted,
+        matches!(wanted.bool_or("all", false), Ok(true)),
+    ) && !is_kept(cluster, &spec.name)
 }
 
 fn is_selected(spec: &VolumeSpec, wanted: &Filters, all: bool) -> bool {

@@ -13,6 +13,7 @@ use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::requests::node_lists::NodeLists;
+use flotilla_planner::requests::volumes::prune_rules::is_kept;
 use flotilla_state::{Cluster, deferred, stray_volumes, superseded};
 
 use super::records::rendered;
@@ -92,9 +93,11 @@ impl Listing<'_> {
         }
         let is_shared = record.is_some_and(|record| record.spec.kind() == VolumeKind::Shared);
         let is_used = record.map(|record| self.is_in_use(record));
-        matches_dangling(self.wanted.dangling(), engine_matches, is_used, is_shared)
-            && self.wants(node)
-            && self.is_of_project(node, record)
+        let is_dangling_match = match self.wanted.dangling() {
+            Some(dangling) if is_kept(self.cluster, &volume.name) => !dangling,
+            dangling => matches_dangling(dangling, engine_matches, is_used, is_shared),
+        };
+        is_dangling_match && self.wants(node) && self.is_of_project(node, record)
     }
 
     /// Returns true if the node's volume belongs to the project in the filters, if there is one.
@@ -117,7 +120,8 @@ impl Listing<'_> {
             Some(node) => self.wants(&node.info),
             None => !self.wanted.filters().contains("node"),
         };
-        let is_used = Some(self.is_in_use(record));
+        let is_used =
+            Some(self.is_in_use(record) || (home.is_some() && is_kept(self.cluster, name)));
         if !is_here || !matches_dangling(self.wanted.dangling(), false, is_used, true) {
             return Ok(None);
         }

@@ -1,5 +1,6 @@
 //! `DELETE /volumes/{name}` and `POST /volumes/prune`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
@@ -9,9 +10,11 @@ use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
-use flotilla_model::{Caller, TeamName};
+use flotilla_model::{Caller, TeamName, VolumeSpec};
 use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
-use flotilla_planner::requests::volumes::prune_rules::{of_team, unused_records};
+use flotilla_planner::requests::volumes::prune_rules::{
+    endangers, is_pruned, of_team, unused_records,
+};
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -72,6 +75,31 @@ struct Pruned {
     space_reclaimed: u64,
 }
 
+/// The part of `GET /system/df` about volumes.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DiskUsage {
+    volumes: Option<Vec<Measured>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Measured {
+    name: String,
+    driver: String,
+    options: Option<BTreeMap<String, String>>,
+    labels: Option<BTreeMap<String, String>>,
+    usage_data: UsageData,
+}
+
+/// Both are -1 if the engine does not know them.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UsageData {
+    ref_count: i64,
+    size: i64,
+}
+
 /// Keeps a prune from removing the data of bind mounts, as it would keep their directories.
 fn spare_bound_data(filters: &mut Filters) -> Result<(), ApiError> {
     if !filters.contains("label!") {
@@ -123,15 +151,29 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
         }
     }
     let (hosts, call) = prunes::prepare(proxy, "/volumes/prune", &query, &wanted, exchange.version);
-    let caller = &exchange.peer.caller;
+    let (caller, cluster) = (&exchange.peer.caller, proxy.manager.cluster());
+    let mut protected = Vec::new();
+    for host in &hosts {
+        protected.push(endangers(&cluster, host.info.id, &wanted)?);
+    }
     let pruned = hosts
         .into_iter()
-        .map(|host| prune_one(proxy, host, &call, caller));
-    let (parts, gone): (Vec<_>, Vec<_>) = join_all(pruned).await.into_iter().unzip();
+        .zip(protected)
+        .map(async |(host, has_protected)| match has_protected {
+            true => Box::pin(prune_by_name(proxy, host, &wanted, caller)).await,
+            false => prune_one(proxy, host, &call, caller).await,
+        });
+    let mut total = Pruned::default();
+    let (mut parts, mut gone) = (Vec::new(), Vec::new());
+    for (own, pruned) in join_all(pruned).await {
+        parts.push(own);
+        total.space_reclaimed += pruned.space_reclaimed;
+        gone.extend(pruned.volumes_deleted);
+    }
     let parts = Parts(parts.into_iter().flat_map(|parts| parts.0).collect());
     let (responses, missing) = parts.merge()?;
-    let mut total = Pruned::default();
     for (host, response) in responses {
+        // The response of a node that was pruned by name has no such field.
         total.space_reclaimed += fan_out::read::<Pruned>(&host, &response.body)?.space_reclaimed;
     }
     let mut names: Vec<_> = gone.into_iter().flatten().collect();
@@ -177,13 +219,13 @@ async fn prune_one(
     host: Arc<Host>,
     call: &EngineCall,
     caller: &Caller,
-) -> (Parts, Vec<String>) {
+) -> (Parts, Pruned) {
     let volumes = &proxy.manager.volumes;
     let _permit = volumes.lock_for_removal(host.info.id).await;
     let cluster = proxy.manager.cluster();
     let mut recreating = cluster.being_rescheduled();
     if recreating.any(|placement| placement.node == host.info.id && !placement.volumes.is_empty()) {
-        return (Parts(Vec::new()), Vec::new());
+        return (Parts(Vec::new()), Pruned::default());
     }
     let parts = fan_out::send(vec![Arc::clone(&host)], call, PRUNE_TIMEOUT).await;
     let mut gone = Vec::new();
@@ -199,5 +241,60 @@ async fn prune_one(
             gone = volumes.volumes_pruned(&host, &names, caller).await;
         }
     }
-    (parts, gone)
+    let pruned = Pruned {
+        volumes_deleted: Some(gone),
+        space_reclaimed: 0,
+    };
+    (parts, pruned)
+}
+
+/// Prunes a node that has protected volumes, by removing the others one by one.
+async fn prune_by_name(
+    proxy: &Proxy,
+    host: Arc<Host>,
+    wanted: &Filters,
+    caller: &Caller,
+) -> (Parts, Pruned) {
+    // Later versions of the API list the volumes elsewhere.
+    let call = EngineCall::get("/system/df?type=volume").at(ApiVersion::new(1, 44));
+    let parts = fan_out::send(vec![Arc::clone(&host)], &call, PRUNE_TIMEOUT).await;
+    let response = parts.0.iter().find_map(|part| part.response.as_ref().ok());
+    let usage = response.and_then(|it| fan_out::read::<DiskUsage>(&host, &it.body).ok());
+    let mut pruned = Pruned::default();
+    for volume in usage.and_then(|it| it.volumes).into_iter().flatten() {
+        let Measured {
+            name,
+            driver,
+            options,
+            labels,
+            usage_data,
+        } = volume;
+        let spec = VolumeSpec {
+            name,
+            driver,
+            options,
+            labels,
+        };
+        if usage_data.ref_count != 0 || !is_pruned(&proxy.manager.cluster(), &spec, wanted) {
+            continue;
+        }
+        let reference = format!("{}/{}", host.info.name, spec.name);
+        let removal = VolumeRemovalRequest {
+            name: &spec.name,
+            hosts: vec![Arc::clone(&host)],
+            is_partial: proxy.manager.view(|view| find(view, &reference).is_partial),
+            call: EngineCall::delete(Operation::VolumeRemove.target(&[&spec.name])),
+            force: false,
+        };
+        // The removal fails if the volume is in use by now.
+        if let Ok(VolumeRemoval::Done) = proxy.manager.volumes.remove_volume(removal, caller).await
+        {
+            pruned.space_reclaimed += u64::try_from(usage_data.size).unwrap_or_default();
+            pruned
+                .volumes_deleted
+                .get_or_insert_default()
+                .push(spec.name);
+        }
+    }
+    (parts, pruned)
 }
