@@ -1,12 +1,12 @@
 //! `flotilla volume repository`, `backup`, `snapshots` and `restore`.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::path::PathBuf;
 
 use clap::Args;
 use flotilla_model::admin_api::{
-    BackupRequest, REPOSITORY, Repository, RepositoryRequest, RestoreRequest, Snapshot,
-    VOLUME_JOBS, VolumeJob,
+    BackupRequest, OpenedRepository, REPOSITORY, RepositoryOptions, RepositoryRequest,
+    RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob,
 };
 use flotilla_model::resources::Memory;
 use serde::Serialize;
@@ -19,9 +19,13 @@ use crate::progress::Progress;
 
 #[derive(Debug, Args)]
 pub(super) struct SetRepository {
-    /// s3:https://HOST/BUCKET/PREFIX, or NODE:/PATH
+    /// s3:https://HOST/BUCKET/PREFIX, s3:https://BUCKET.HOST/PREFIX, or NODE:/PATH
     #[arg(conflicts_with = "forget")]
     location: Option<String>,
+
+    /// Create the repository and its bucket if they are missing
+    #[arg(long, requires = "location")]
+    create: bool,
 
     /// File with the password [default: RESTIC_PASSWORD_FILE]
     #[arg(long, value_name = "FILE", requires = "location")]
@@ -62,18 +66,22 @@ impl SetRepository {
         if self.forget {
             return Ok(client.delete(REPOSITORY).await?);
         }
-        let repository: Repository = match self.request(&Environment::of_this_process())? {
-            Some(request) => client.post(REPOSITORY, &request).await?,
-            None => client.get(REPOSITORY).await?,
-        };
+        let OpenedRepository { repository, is_new } =
+            match self.request(&Environment::of_this_process())? {
+                Some(request) => client.post(REPOSITORY, &request).await?,
+                None => client.get(REPOSITORY).await?,
+            };
         writeln!(out, "{}", repository.location)?;
+        if is_new {
+            writeln!(out, "Created a new, empty repository.")?;
+        }
         if let Some(time) = repository.last_state_backup {
             writeln!(out, "The cluster's state was last backed up at {time:.0}.")?;
         }
         Ok(())
     }
 
-    fn request(self, environment: &Environment) -> io::Result<Option<RepositoryRequest>> {
+    fn request(self, environment: &Environment) -> io::Result<Option<RepositoryOptions>> {
         let Some(location) = self.location else {
             return Ok(None);
         };
@@ -109,13 +117,26 @@ impl SetRepository {
                 "the repository needs a password: set RESTIC_PASSWORD, or use --password-file",
             )
         };
-        Ok(Some(RepositoryRequest {
+        let either = |name: &str| variable(name).or_else(|| variable(&name.to_ascii_lowercase()));
+        let proxy = match location.to_ascii_lowercase() {
+            it if it.starts_with("s3:http:") => either("HTTP_PROXY"),
+            it if it.starts_with("s3:") => either("HTTPS_PROXY"),
+            _ => None,
+        };
+        let request = RepositoryRequest {
             location,
             password: password.ok_or_else(missing)?,
             access_key: variable("AWS_ACCESS_KEY_ID"),
             secret_key: variable("AWS_SECRET_ACCESS_KEY"),
             region: variable("AWS_DEFAULT_REGION").or_else(|| variable("AWS_REGION")),
             no_state: self.no_state,
+        };
+        Ok(Some(RepositoryOptions {
+            request,
+            // Scripts rely on the default, which creates a cluster's first repository.
+            create: (self.create || io::stdin().is_terminal()).then_some(self.create),
+            no_proxy: either("NO_PROXY").filter(|_| proxy.is_some()),
+            proxy,
         }))
     }
 }

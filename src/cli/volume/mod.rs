@@ -42,8 +42,8 @@ enum Command {
 
     /// Show or set the repository for backups
     ///
-    /// It has restic's format, and is created if it is missing. The password comes from RESTIC_PASSWORD or a file. S3
-    /// needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and may need AWS_DEFAULT_REGION.
+    /// It has restic's format. The password comes from RESTIC_PASSWORD or a file. S3 needs AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY, and may need AWS_DEFAULT_REGION and HTTPS_PROXY.
     Repository(backups::SetRepository),
 
     /// Back up a volume now
@@ -100,7 +100,7 @@ Examples:
     flotilla volume protect data --replica 10s --failover auto
 
   Back up to a directory of host3 every hour:
-    flotilla volume repository host3:/srv/backups --password-file password.txt
+    flotilla volume repository host3:/srv/backups --create --password-file password.txt
     flotilla volume protect data --backup 1h
 
   Preview a move, then run it:

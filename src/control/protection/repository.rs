@@ -3,10 +3,10 @@
 //! **Invariant**: the state has its credentials and its key only in encrypted form, and never its password.
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::admin_api::{self, RepositoryRequest};
+use flotilla_model::admin_api::{self, OpenedRepository, RepositoryOptions};
 use flotilla_model::{BackupRepository, NodeId, Sealed};
 use flotilla_planner::overlay::protocol::agent::Secret;
-use flotilla_planner::overlay::protocol::keeper::{Job, Location, Outcome, Repository};
+use flotilla_planner::overlay::protocol::keeper::{Job, Location, Outcome, Proxy, Repository};
 use flotilla_planner::protection::backups;
 use flotilla_runtime::clock;
 use flotilla_state::Command;
@@ -30,7 +30,11 @@ impl Protector {
     }
 
     /// Opens or creates a repository, and uses it from now on.
-    pub async fn set_repository(&self, request: &RepositoryRequest) -> Result<(), Error> {
+    pub async fn set_repository(
+        &self,
+        options: &RepositoryOptions,
+    ) -> Result<OpenedRepository, Error> {
+        let request = &options.request;
         let invalid = |why: String| Error::Rejected(ApiError::bad_parameter(why));
         let (term, text) = (self.core.term(), request.location.trim());
         let keys = request
@@ -40,12 +44,21 @@ impl Protector {
         let location = self
             .core
             .view(|view| backups::parse_location(view, text, keys, request.region.as_deref()));
-        let location = location.map_err(invalid)?;
+        let mut location = location.map_err(invalid)?;
+        if let Location::S3(bucket) = &mut location {
+            bucket.proxy = options.proxy.as_ref().map(|url| Proxy {
+                url: Secret(url.trim().to_owned()),
+                exceptions: options.no_proxy.clone().unwrap_or_default(),
+            });
+        }
         if request.password.is_empty() {
             return Err(invalid("the repository needs a password".to_owned()));
         }
-        let job = Job::Connect(location.clone(), Secret(request.password.clone()));
-        let Outcome::Key(key) = self
+        let creation = self
+            .core
+            .view(|view| backups::creation(view, options.create));
+        let job = Job::Open(location.clone(), Secret(request.password.clone()), creation);
+        let Outcome::Opened { repository, is_new } = self
             .core
             .run_on_keeper(&term, self.node_for(&location)?, job)
             .await?
@@ -53,7 +66,7 @@ impl Protector {
             return Err(unexpected());
         };
         let node = node_of(&location);
-        let plain = serde_json::to_vec(&Repository { location, key }).map_err(Error::Outcome)?;
+        let plain = serde_json::to_vec(&repository).map_err(Error::Outcome)?;
         let new = BackupRepository {
             location: text.to_owned(),
             node,
@@ -62,13 +75,19 @@ impl Protector {
             state_saved: None,
             pruned: Some(clock::now()),
         };
+        if is_new && self.stored_repository().is_ok() {
+            // Even at the same location, no volume has a backup any more.
+            self.step_repository(&term, RepositoryStep::Set(None))
+                .await?;
+        }
         self.step_repository(&term, RepositoryStep::Set(Some(new)))
             .await?;
         term.protection
             .attempts
             .lock()
             .retain(|_, it| it.is_running);
-        Ok(())
+        let repository = self.repository()?;
+        Ok(OpenedRepository { repository, is_new })
     }
 
     /// Stops using the repository. Its data stays.

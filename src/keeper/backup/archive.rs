@@ -20,6 +20,7 @@ use rustic_core::{
 use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
+use super::error::{Error, Result};
 use super::repository::{Access, Repository, describe, path_of};
 use super::storage::Backend;
 use crate::host::clock;
@@ -78,7 +79,7 @@ pub(super) fn save_volumes<'a>(
     access: &Access<'_>,
     sources: &BTreeMap<String, Source>,
     staged: impl IntoIterator<Item = &'a Staged>,
-) -> io::Result<Vec<Snapshot>> {
+) -> Result<Vec<Snapshot>> {
     let mut saved = Vec::new();
     let result = sources
         .iter()
@@ -111,7 +112,7 @@ fn save_volume(
     volume: &str,
     source: &Source,
     staged: &Staged,
-) -> io::Result<SnapshotFile> {
+) -> Result<SnapshotFile> {
     let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
     let earlier = repository.own_snapshots(&path_of(volume), Some(source.created_millis))?;
     let last = earlier.last().map(Description::of).unwrap_or_default();
@@ -151,9 +152,9 @@ pub(super) fn save_state(
     parts: &[PathBuf],
     scratch: &Path,
     retention: Retention,
-) -> io::Result<()> {
+) -> Result<()> {
     if parts.is_empty() {
-        return Err(io::Error::other("the cluster's state did not arrive"));
+        return Err(Error::NoState);
     }
     fs::create_dir_all(scratch)?;
     let mut options = File::options();
@@ -174,7 +175,7 @@ pub(super) fn save_state(
     access.step(|it| it.forget(STATE_PATH, None, retention))
 }
 
-fn draft(repository: &Repository, time: Duration) -> io::Result<SnapshotFile> {
+fn draft(repository: &Repository, time: Duration) -> Result<SnapshotFile> {
     let time = Timestamp::UNIX_EPOCH
         .checked_add(time)
         .map_err(io::Error::other)?;
@@ -190,7 +191,7 @@ fn save(
     tree: &Path,
     path: &str,
     snapshot: SnapshotFile,
-) -> io::Result<SnapshotFile> {
+) -> Result<SnapshotFile> {
     let backend = &repository.backend;
     let options = BackupOptions::default()
         .as_path(PathBuf::from(path))
@@ -262,7 +263,9 @@ impl ReadSource for Strict<Tree> {
 
 impl Read for Strict<File> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1.failure().map_or(Ok(()), Err)?;
+        self.1
+            .failure()
+            .map_or(Ok(()), |it| Err(io::Error::other(it)))?;
         let read = self.0.read(buffer);
         read.inspect_err(|error| drop(self.1.fail(format!("cannot read the stage: {error}"))))
     }

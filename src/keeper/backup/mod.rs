@@ -5,45 +5,43 @@
 //!
 //! | module | subject |
 //! | --- | --- |
+//! | `worker`, `error` | the child process, and its failures |
 //! | `repository` | opening it, and listing and deleting snapshots |
 //! | `archive`, `restore` | writing and reading snapshots |
 //! | `checksum` | what a snapshot must contain |
-//! | `storage`, `s3`, `remote` | where its files are |
+//! | `storage`, `s3`, `remote`, `retry` | where its files are |
 
 mod archive;
 pub(crate) mod checksum;
+mod error;
 pub(crate) mod remote;
 mod repository;
 mod restore;
+mod retry;
 mod s3;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use flotilla_agent::identity::Identity;
 use flotilla_keeper_decisions::jobs;
-use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Repository, Source};
-use rustix::process::{Signal, set_parent_process_death_signal};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use serde::{Deserialize, Serialize};
+use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Source};
 
 use self::archive::Staged;
-use self::repository::Access;
-use self::storage::{Directory, Storage};
+use self::worker::Order;
+pub use self::worker::run_worker;
 use crate::capture::{Stages, capture};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::host::{clock, files, own_file};
 use crate::replica::store::TREE;
-use crate::tree::{IdMap, remove_all};
+use crate::tree::remove_all;
 
 /// The subcommand that runs a worker.
 pub const WORKER_COMMAND: &str = "worker";
@@ -55,27 +53,12 @@ pub(crate) const RESTORED: &str = "restored";
 const BACKGROUND: &str = "background";
 /// The file that marks a complete restore, with its outcome.
 const COMPLETE: &str = "outcome.json";
-/// A worker has buffers for each CPU that it may use.
-const MAX_CPUS: usize = 2;
 /// These make the C library return large buffers to the kernel when they are freed.
 const ALLOCATOR_SETTINGS: [(&str, &str); 2] = [
     ("MALLOC_ARENA_MAX", "2"),
     ("MALLOC_MMAP_THRESHOLD_", "262144"),
 ];
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The input of a worker.
-#[derive(Serialize, Deserialize)]
-struct Order {
-    job: Job,
-    /// The host name in snapshots. Each cluster deletes only its own.
-    host_name: String,
-    /// This keeper's private key and the repository's node, if that is another one.
-    remote: Option<([u8; 32], Peer)>,
-    staged: BTreeMap<String, Staged>,
-    /// The directory that a restore fills, and the mapping of its owners.
-    target: Option<(PathBuf, IdMap)>,
-}
 
 /// Runs a job that uses the repository.
 pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
@@ -93,7 +76,10 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
         staged: BTreeMap::new(),
         target: None,
     };
-    let is_urgent = matches!(job, Job::Connect(..) | Job::List(..) | Job::Restore(..));
+    let is_urgent = matches!(
+        job,
+        Job::Connect(..) | Job::Open(..) | Job::List(..) | Job::Restore(..)
+    );
     let _turn = (!is_urgent).then(|| context.stages.take([BACKGROUND.to_owned()]));
     match job {
         Job::Backup(_, sources) => {
@@ -208,83 +194,5 @@ fn check_wanted(context: &Context, id: &str) -> Result<()> {
     match context.configuration().jobs.contains_key(id) {
         true => Ok(()),
         false => Err(Error::Cancelled),
-    }
-}
-
-/// Runs the job on standard input, and writes its result to standard output.
-pub fn run_worker() -> io::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    limit_cpus()?;
-    let order: Order = serde_json::from_reader(io::stdin().lock())?;
-    let result = storage(&order).and_then(|storage| execute(&order, &storage));
-    let result = result.map_err(|error| error.to_string());
-    io::stdout().write_all(&serde_json::to_vec(&result)?)?;
-    io::stdout().flush()
-}
-
-fn limit_cpus() -> io::Result<()> {
-    let (allowed, mut chosen) = (sched_getaffinity(None)?, CpuSet::new());
-    let cpus = (0..CpuSet::MAX_CPU)
-        .rev()
-        .filter(|cpu| allowed.is_set(*cpu));
-    cpus.take(MAX_CPUS).for_each(|cpu| chosen.set(cpu));
-    Ok(sched_setaffinity(None, &chosen)?)
-}
-
-fn storage(order: &Order) -> io::Result<Arc<dyn Storage>> {
-    Ok(match (order.job.location(), &order.remote) {
-        (_, Some((seed, peer))) => {
-            Arc::new(remote::Remote::new(Identity::new(seed)?, peer.clone()))
-        }
-        (Some(Location::S3(bucket)), _) => Arc::new(s3::S3::new(bucket)?),
-        (Some(Location::Directory { path, .. }), _) => Arc::new(Directory(files::of_host(path))),
-        (None, None) => return Err(io::ErrorKind::InvalidInput.into()),
-    })
-}
-
-fn execute<'a>(order: &'a Order, storage: &Arc<dyn Storage>) -> io::Result<Outcome> {
-    let access = |repository: &'a Repository| Access {
-        storage: Arc::clone(storage),
-        key: &repository.key,
-        host_name: &order.host_name,
-    };
-    let done = |()| Outcome::Done;
-    match (&order.job, &order.target) {
-        (Job::Connect(_, password), _) => {
-            repository::connect(Arc::clone(storage), password).map(Outcome::Key)
-        }
-        (Job::Backup(repository, sources), _) => {
-            archive::save_volumes(&access(repository), sources, order.staged.values())
-                .map(Outcome::Snapshots)
-        }
-        (Job::SaveState(repository, prefix, retention), _) => {
-            let inbox = own_file(INBOX);
-            let parts = files::names_in(&inbox)?
-                .into_iter()
-                .filter(|it| it.starts_with(prefix));
-            let parts: Vec<_> = parts.map(|name| inbox.join(name)).collect();
-            archive::save_state(
-                &access(repository),
-                &parts,
-                &inbox.join("whole"),
-                *retention,
-            )
-            .map(done)
-        }
-        (Job::List(repository, volume), _) => {
-            access(repository).step(|it| it.list(volume).map(Outcome::Snapshots))
-        }
-        (Job::Restore(repository, volume, snapshot), Some((target, ids))) => access(repository)
-            .step(|it| restore::restore(it, volume, snapshot.as_deref(), (target, *ids))),
-        (Job::Verify(repository, volume), _) => {
-            access(repository).step(|it| restore::verify(it, volume).map(done))
-        }
-        (Job::Prune(repository), _) => access(repository).step(|it| it.prune(true).map(done)),
-        (Job::PruneInPlace(repository), _) => {
-            access(repository).step(|it| it.prune(false).map(done))
-        }
-        (Job::Restore(..) | Job::Flush(_) | Job::Scrub(_) | Job::Install(_), _) => {
-            Err(io::ErrorKind::InvalidInput.into())
-        }
     }
 }

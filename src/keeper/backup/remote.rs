@@ -1,60 +1,51 @@
 //! A repository in a directory of another node: both ends of the connection. That node sees only encrypted files.
 
 use std::io::{self, Read as _, Write as _};
-use std::thread;
 use std::time::Duration;
 
 use flotilla_agent::identity::Identity;
 use flotilla_switch_protocol::keeper::Peer;
 use parking_lot::Mutex;
 
+use super::retry::{Attempt, BRIEF, Retry};
 use super::storage::{Directory, MAX_FILE_BYTES, Operation, Range, Storage};
 use crate::host::files;
 use crate::link::{Link, Request};
-
-/// The attempts for one operation. The other node may be restarting, or may not know this node's key yet.
-const ATTEMPTS: u32 = 6;
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The client.
 pub(super) struct Remote {
     identity: Identity,
     peer: Peer,
     link: Mutex<Option<Link>>,
+    retry: Retry,
 }
 
 impl Remote {
-    pub(super) fn new(identity: Identity, peer: Peer) -> Self {
+    /// `patience` is how long a request is repeated once the node has responded.
+    pub(super) fn new(identity: Identity, peer: Peer, patience: Duration) -> Self {
         Self {
             identity,
             peer,
             link: Mutex::default(),
+            // The other node may be restarting, or may not know this node's key yet.
+            retry: Retry::new(BRIEF, patience),
         }
     }
 
     fn call(&self, operation: Operation, parts: &[&[u8]]) -> io::Result<Vec<u8>> {
-        let (request, mut kept, mut attempt) = (Request::Storage(operation), self.link.lock(), 0);
-        loop {
+        let (request, mut kept) = (Request::Storage(operation), self.link.lock());
+        let response = self.retry.run(|| {
             let link = kept
                 .take()
                 .map_or_else(|| Link::connect(&self.identity, &self.peer), Ok);
-            let result = link.and_then(|mut link| {
-                let response = exchange(&mut link, &request, parts)?;
-                *kept = Some(link);
-                Ok(response)
-            });
-            attempt += 1;
-            let of_node = |why| io::Error::other(format!("node {}: {why}", self.peer.name));
-            match result {
-                Ok(response) => {
-                    return response
-                        .map_err(of_node)?
-                        .ok_or(io::ErrorKind::NotFound.into());
-                }
-                Err(error) if attempt == ATTEMPTS => return Err(error),
-                Err(_) => thread::sleep(RETRY_DELAY * 2_u32.pow(attempt - 1)),
-            }
-        }
+            let mut link = link.map_err(Attempt::Transient)?;
+            let response = exchange(&mut link, &request, parts).map_err(Attempt::Transient)?;
+            *kept = Some(link);
+            Ok(response)
+        })?;
+        let found =
+            response.map_err(|why| io::Error::other(format!("node {}: {why}", self.peer.name)))?;
+        found.ok_or(io::ErrorKind::NotFound.into())
     }
 }
 
@@ -76,6 +67,10 @@ impl Storage for Remote {
         let length = parts.iter().map(|it| it.len() as u64).sum();
         self.call(Operation::Write(path.to_owned(), length), parts)
             .map(drop)
+    }
+
+    fn write_new(&self, _: &str, _: &[&[u8]]) -> io::Result<()> {
+        self.create()
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {

@@ -13,7 +13,8 @@ use rustic_core::{
 };
 
 use super::archive::Description;
-use super::storage::{Backend, OUTDATED, Storage};
+use super::error::{Cause, Error, Result};
+use super::storage::{Backend, CONFIG, Storage};
 
 /// The directory of the volumes in snapshots.
 const VOLUMES: &str = "/volumes/";
@@ -32,7 +33,7 @@ pub(super) struct Access<'a> {
 
 impl Access<'_> {
     /// Opens the repository for one step. That starts again if a snapshot or an index disappears while it is read.
-    pub(super) fn step<T>(&self, step: impl Fn(Repository) -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn step<T>(&self, step: impl Fn(Repository) -> Result<T>) -> Result<T> {
         let once = || {
             step(Repository::open(
                 Arc::clone(&self.storage),
@@ -42,7 +43,7 @@ impl Access<'_> {
         };
         for _ in 1..ATTEMPTS {
             match once() {
-                Err(error) if error.kind() == OUTDATED => {}
+                Err(Error::Storage(failure)) if failure.cause == Cause::Outdated => {}
                 result => return result,
             }
         }
@@ -62,40 +63,66 @@ pub(super) fn path_of(volume: &str) -> String {
     format!("{VOLUMES}{volume}")
 }
 
-/// Opens a repository with its password, or creates it if there is none. Returns its master key.
-pub(super) fn connect(storage: Arc<dyn Storage>, password: &Secret) -> io::Result<Secret> {
+/// Opens a repository with its password. With `may_create`, creates it if there is none. Returns its master key, and
+/// whether it is new.
+pub(super) fn connect(
+    storage: Arc<dyn Storage>,
+    password: &Secret,
+    may_create: bool,
+) -> Result<(Secret, bool)> {
     let (unopened, backend) = unopened(storage)?;
     let (credentials, failed) = (Credentials::password(&password.0), |it| backend.explain(it));
-    let opened = match unopened.config_id().map_err(failed)? {
-        Some(_) => unopened.open(&credentials),
-        None if backend.storage.list("snapshots")?.is_empty() => {
+    let is_new = unopened.config_id().map_err(failed)?.is_none();
+    let opened = match is_new {
+        true => {
+            check_vacant(&*backend.storage)?;
+            may_create.then_some(()).ok_or(Error::NotCreated)?;
             let mut options = ConfigOptions::default();
             options.set_datapack_size = PACK_SIZE.parse().ok();
             options.set_datapack_size_limit = options.set_datapack_size;
             unopened.init(&credentials, &KeyOptions::default(), &options)
         }
-        None => return Err(damaged("it has snapshots but no `config` file")),
+        false => unopened.open(&credentials),
     };
-    Ok(Secret(serde_json::to_string(
-        &opened.map_err(failed)?.key(),
-    )?))
+    if let (Some(Cause::Exists), Some(key)) =
+        (backend.failure().map(|it| it.cause), backend.new_key.get())
+    {
+        // The same password might open this key instead of that of the other repository.
+        backend.storage.remove(key)?;
+    }
+    let key = serde_json::to_string(&opened.map_err(failed)?.key())?;
+    Ok((Secret(key), is_new))
+}
+
+/// Fails unless a location has no part of a repository.
+fn check_vacant(storage: &dyn Storage) -> Result<()> {
+    match storage.read(CONFIG, None) {
+        Ok(_) => return Err(Error::Unlisted),
+        // Amazon hides a missing key from a user who may list only a prefix.
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied
+            ) => {}
+        Err(error) => return Err(error.into()),
+    }
+    for directory in ["snapshots", "index", "data", "keys"] {
+        if !storage.list(directory)?.is_empty() {
+            return Err(Error::Occupied(directory));
+        }
+    }
+    Ok(())
 }
 
 impl Repository {
-    pub(super) fn open(
-        storage: Arc<dyn Storage>,
-        key: &Secret,
-        host_name: &str,
-    ) -> io::Result<Self> {
+    pub(super) fn open(storage: Arc<dyn Storage>, key: &Secret, host_name: &str) -> Result<Self> {
         let (unopened, backend) = unopened(storage)?;
         if unopened
             .config_id()
             .map_err(|it| backend.explain(it))?
             .is_none()
         {
-            return Err(io::Error::other(
-                "the repository is missing: restore it, or create another one with `flotilla volume repository`",
-            ));
+            return Err(Error::MissingRepository);
         }
         let credentials = Credentials::Masterkey(serde_json::from_str(&key.0)?);
         Ok(Self {
@@ -107,13 +134,13 @@ impl Repository {
         })
     }
 
-    pub(super) fn list(&self, volume: &str) -> io::Result<Vec<Snapshot>> {
+    pub(super) fn list(&self, volume: &str) -> Result<Vec<Snapshot>> {
         let snapshots = self.snapshots(&path_of(volume))?;
         Ok(snapshots.iter().map(|it| describe(it, volume)).collect())
     }
 
     /// Deletes unused data. It is only marked at first, because a restore in progress may refer to it.
-    pub(super) fn prune(&self, may_rewrite: bool) -> io::Result<()> {
+    pub(super) fn prune(&self, may_rewrite: bool) -> Result<()> {
         // Recent data may belong to a backup that the leader does not know about.
         let mut options = PruneOptions::default().keep_pack(Span::new().hours(24));
         if !may_rewrite {
@@ -127,7 +154,7 @@ impl Repository {
 
 impl<S: rustic_core::Open> Repository<S> {
     /// Returns the snapshots of a path from all clusters, oldest first.
-    pub(super) fn snapshots(&self, path: &str) -> io::Result<Vec<SnapshotFile>> {
+    pub(super) fn snapshots(&self, path: &str) -> Result<Vec<SnapshotFile>> {
         let found = self
             .inner
             .get_matching_snapshots(|it| it.paths.contains(path));
@@ -143,7 +170,7 @@ impl<S: rustic_core::Open> Repository<S> {
         &self,
         path: &str,
         created_millis: Option<i64>,
-    ) -> io::Result<Vec<SnapshotFile>> {
+    ) -> Result<Vec<SnapshotFile>> {
         let (mut all, host_name) = (self.snapshots(path)?, &*self.host_name);
         let origins = all.iter().map(origin);
         let own = origins.filter(|it| (it.0, it.1) == (host_name, created_millis));
@@ -158,7 +185,7 @@ impl<S: rustic_core::Open> Repository<S> {
         path: &str,
         created_millis: Option<i64>,
         retention: Retention,
-    ) -> io::Result<()> {
+    ) -> Result<()> {
         let own = self.own_snapshots(path, created_millis)?;
         let mut keep = KeepOptions::default();
         keep.keep_last = Some(retention.last.max(1).into());
@@ -181,7 +208,7 @@ impl<S: rustic_core::Open> Repository<S> {
         change: impl FnOnce(
             rustic_core::Repository<S>,
         ) -> Result<rustic_core::Repository<T>, Box<RusticError>>,
-    ) -> io::Result<Repository<T>> {
+    ) -> Result<Repository<T>> {
         Ok(Repository {
             inner: change(self.inner).map_err(|it| self.backend.explain(it))?,
             backend: self.backend,
@@ -193,12 +220,12 @@ impl<S: rustic_core::Open> Repository<S> {
 impl Backend {
     /// Converts an error. If the storage has failed, that is the cause.
     #[expect(clippy::boxed_local, reason = "rustic_core boxes its errors")]
-    pub(super) fn explain(&self, error: Box<RusticError>) -> io::Error {
+    pub(super) fn explain(&self, error: Box<RusticError>) -> Error {
         if let Some(failure) = self.failure() {
-            return failure;
+            return failure.into();
         }
         if error.is_incorrect_password() {
-            return io::Error::other("wrong password for the repository");
+            return Error::WrongPassword;
         }
         let text = error.display_log();
         damaged(
@@ -220,10 +247,8 @@ pub(super) fn origin(snapshot: &SnapshotFile) -> (&str, Option<i64>, u64) {
     )
 }
 
-pub(super) fn damaged(why: &str) -> io::Error {
-    io::Error::other(format!(
-        "the repository is damaged (`restic check` finds out more): {why}"
-    ))
+pub(super) fn damaged(why: &str) -> Error {
+    Error::Damaged(why.to_owned())
 }
 
 pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
@@ -237,7 +262,7 @@ pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
     }
 }
 
-fn unopened(storage: Arc<dyn Storage>) -> io::Result<(rustic_core::Repository<()>, Arc<Backend>)> {
+fn unopened(storage: Arc<dyn Storage>) -> Result<(rustic_core::Repository<()>, Arc<Backend>)> {
     let backend = Arc::new(Backend::new(storage));
     let backends = RepositoryBackends::new(Arc::clone(&backend) as _, None);
     let options = RepositoryOptions::default().no_cache(true);

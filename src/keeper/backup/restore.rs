@@ -3,7 +3,6 @@
 //! **Invariant**: a snapshot with a checksum is accepted only if its content matches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -14,6 +13,7 @@ use rustix::fs::FileType;
 
 use super::archive::Description;
 use super::checksum::Checksum;
+use super::error::{Error, Result};
 use super::repository::{Repository, damaged, describe, origin, path_of};
 use crate::tree::{
     Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, TreePath, TreeWriter,
@@ -30,26 +30,31 @@ pub(super) fn restore(
     volume: &str,
     wanted: Option<&str>,
     (target, ids): (&Path, IdMap),
-) -> io::Result<Outcome> {
+) -> Result<Outcome> {
     let mut all = repository.snapshots(&path_of(volume))?;
     all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
     if wanted.is_none() {
         check_one_origin(volume, &all)?;
     }
-    let snapshot = match (all.pop(), wanted) {
-        (Some(_), Some(id)) if !all.is_empty() => Err(format!("several snapshots start with {id}")),
-        (Some(snapshot), _) => Ok(snapshot),
-        (None, Some(id)) => Err(format!("volume {volume} has no snapshot {id}")),
-        (None, None) => Err(format!("volume {volume} has no snapshots")),
+    let (volume_name, id) = (volume.to_owned(), wanted.map(str::to_owned));
+    let snapshot = match (all.pop(), id) {
+        (Some(_), Some(id)) if !all.is_empty() => return Err(Error::AmbiguousId(id)),
+        (Some(snapshot), _) => snapshot,
+        (None, Some(id)) => {
+            return Err(Error::NoSuchSnapshot {
+                volume: volume_name,
+                id,
+            });
+        }
+        (None, None) => return Err(Error::NoSnapshots(volume_name)),
     };
-    let snapshot = snapshot.map_err(io::Error::other)?;
     let output = (TreeWriter::open(target, ids)?, Space::of(target)?);
     let labels = read(repository, volume, &snapshot, Some(output))?.labels;
     Ok(Outcome::Restored(describe(&snapshot, volume), labels))
 }
 
 /// Fails if several volumes have had this name. The latest snapshot may then be of the empty one that replaced the data.
-fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> io::Result<()> {
+fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> Result<()> {
     let mut seen = BTreeSet::new();
     let latest = snapshots.iter().rev().filter(|it| seen.insert(origin(it)));
     let text = |it: &SnapshotFile| {
@@ -59,15 +64,15 @@ fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> io::Result<()> 
     let latest: Vec<_> = latest.take(LISTED_ORIGINS).map(text).collect();
     match latest.len() {
         0 | 1 => Ok(()),
-        _ => Err(io::Error::other(format!(
-            "several volumes were backed up as {volume}, so name a snapshot: their latest ones are {}",
-            latest.join(", ")
-        ))),
+        _ => Err(Error::SeveralVolumes {
+            volume: volume.to_owned(),
+            latest,
+        }),
     }
 }
 
 /// Reads this cluster's latest snapshot of a volume.
-pub(super) fn verify(repository: Repository, volume: &str) -> io::Result<()> {
+pub(super) fn verify(repository: Repository, volume: &str) -> Result<()> {
     let mut all = repository.snapshots(&path_of(volume))?.into_iter();
     let latest = all.rfind(|it| it.hostname == repository.host_name);
     let latest = latest.ok_or_else(|| damaged("the volume's snapshots are gone"))?;
@@ -79,7 +84,7 @@ fn read(
     volume: &str,
     snapshot: &SnapshotFile,
     output: Option<(TreeWriter, Space)>,
-) -> io::Result<Description> {
+) -> Result<Description> {
     let mut reader = SnapshotReader {
         repository: repository.map(|it| it.to_indexed())?,
         output,
@@ -113,7 +118,7 @@ struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    fn visit(&mut self, node: &Node, path: &TreePath) -> io::Result<()> {
+    fn visit(&mut self, node: &Node, path: &TreePath) -> Result<()> {
         let entry = Entry {
             path: path.clone(),
             kind: self.kind(node, path),
@@ -167,7 +172,7 @@ impl SnapshotReader {
         }
     }
 
-    fn read_file(&mut self, node: &Node, path: &TreePath) -> io::Result<()> {
+    fn read_file(&mut self, node: &Node, path: &TreePath) -> Result<()> {
         let (mut index, mut pending) = (0, Vec::new());
         for id in node.content.iter().flatten() {
             let blob = self.repository.inner.cat_blob(BlobType::Data, &id.to_hex());
@@ -182,7 +187,7 @@ impl SnapshotReader {
         self.write(path, index, &pending)
     }
 
-    fn write(&mut self, path: &TreePath, index: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&mut self, path: &TreePath, index: u64, data: &[u8]) -> Result<()> {
         let Some(block) = Block::of(index, data) else {
             return Ok(());
         };
@@ -190,10 +195,10 @@ impl SnapshotReader {
             space.spend(data.len() as u64)?;
             tree.write_behind(index, data)?;
         }
-        self.checksum.add_block(path, block)
+        Ok(self.checksum.add_block(path, block)?)
     }
 
-    fn checked<T>(&self, result: RusticResult<T>) -> io::Result<T> {
+    fn checked<T>(&self, result: RusticResult<T>) -> Result<T> {
         result.map_err(|it| self.repository.backend.explain(it))
     }
 }

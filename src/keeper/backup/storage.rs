@@ -15,14 +15,13 @@ use rustic_core::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::error::{Cause, Failure};
 use crate::host::files;
 use crate::tree::{Space, remove_all};
 
 /// The limit for one file, which is held in memory. restic's packs have 128 MiB at most.
 pub(super) const MAX_FILE_BYTES: u64 = 256 << 20;
-/// The kind of error for a file that another job has deleted since it was listed.
-pub(super) const OUTDATED: io::ErrorKind = io::ErrorKind::StaleNetworkFileHandle;
-const CONFIG: &str = "config";
+pub(super) const CONFIG: &str = "config";
 const PACKS: &str = "data";
 const DIRECTORIES: [&str; 5] = [PACKS, "index", "keys", "locks", "snapshots"];
 
@@ -38,6 +37,8 @@ pub(crate) trait Storage: Send + Sync + 'static {
     fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>>;
     /// Writes a file durably, as a whole or not at all.
     fn write(&self, path: &str, parts: &[&[u8]]) -> io::Result<()>;
+    /// The same for a file that must not exist. Fails with `AlreadyExists` if it does.
+    fn write_new(&self, path: &str, parts: &[&[u8]]) -> io::Result<()>;
     fn remove(&self, path: &str) -> io::Result<()>;
 }
 
@@ -114,10 +115,16 @@ impl Storage for Directory {
             Space::of(&self.0)?.require(parts.iter().map(|it| it.len() as u64).sum())?;
         }
         if let Some(parent) = file.parent().filter(|it| !it.exists()) {
+            // Its disk may have been unmounted.
+            fs::metadata(self.0.join(CONFIG))?;
             fs::create_dir_all(parent)?;
             files::sync_parent(parent)?;
         }
         files::write_durably(&file, parts)
+    }
+
+    fn write_new(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
+        files::create_durably(&self.path(path)?, parts)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -133,45 +140,49 @@ impl Storage for Directory {
 pub(super) struct Backend {
     pub(super) storage: Arc<dyn Storage>,
     /// The first error of the job.
-    failure: OnceLock<(io::ErrorKind, String)>,
+    failure: OnceLock<Failure>,
+    /// The path of the key that the job has added.
+    pub(super) new_key: OnceLock<String>,
 }
 
 impl Backend {
     pub(super) fn new(storage: Arc<dyn Storage>) -> Self {
-        let failure = OnceLock::new();
-        Self { storage, failure }
+        Self {
+            storage,
+            failure: OnceLock::new(),
+            new_key: OnceLock::new(),
+        }
     }
 
-    pub(super) fn failure(&self) -> Option<io::Error> {
-        let (kind, why) = self.failure.get()?;
-        Some(io::Error::new(*kind, why.clone()))
+    pub(super) fn failure(&self) -> Option<Failure> {
+        self.failure.get().cloned()
     }
 
-    pub(super) fn fail(&self, why: String) -> Box<RusticError> {
-        self.fail_as(io::ErrorKind::Other, why)
+    pub(super) fn fail(&self, text: String) -> Box<RusticError> {
+        self.fail_as(Cause::Other, text)
     }
 
-    fn fail_as(&self, kind: io::ErrorKind, why: String) -> Box<RusticError> {
-        let (_, first) = self.failure.get_or_init(|| (kind, why));
-        RusticError::new(ErrorKind::Backend, first)
+    fn fail_as(&self, cause: Cause, text: String) -> Box<RusticError> {
+        let first = self.failure.get_or_init(|| Failure { cause, text });
+        RusticError::new(ErrorKind::Backend, &first.text)
     }
 
     fn checked<T>(&self, verb: &str, path: &str, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|error| {
-            let kind = match (error.kind(), verb, path.split('/').next()) {
-                (io::ErrorKind::NotFound, "read", Some("snapshots" | "index")) => OUTDATED,
-                _ => io::ErrorKind::Other,
+            let cause = match (error.kind(), verb, path.split('/').next()) {
+                (io::ErrorKind::NotFound, "read", Some("snapshots" | "index")) => Cause::Outdated,
+                (io::ErrorKind::AlreadyExists, "write", Some(CONFIG)) => Cause::Exists,
+                _ => Cause::Other,
             };
             self.fail_as(
-                kind,
+                cause,
                 format!("cannot {verb} {path} in the repository: {error}"),
             )
         })
     }
 
     fn check_healthy(&self) -> RusticResult<()> {
-        let failure = self.failure();
-        failure.map_or(Ok(()), |it| Err(self.fail(it.to_string())))
+        self.failure().map_or(Ok(()), |it| Err(self.fail(it.text)))
     }
 }
 
@@ -182,6 +193,13 @@ impl ReadBackend for Backend {
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         let listed = self.checked("list", kind.dirname(), self.storage.list(kind.dirname()))?;
+        // A directory looks empty after its disk is unmounted. A prune would take all data for unused.
+        if listed.is_empty()
+            && kind != FileType::Config
+            && self.list_with_size(FileType::Config)?.is_empty()
+        {
+            return Err(self.fail("the repository has disappeared".to_owned()));
+        }
         let file = |(name, size): (String, u64)| {
             let id = match kind {
                 FileType::Config => (name == CONFIG).then(Id::default),
@@ -231,12 +249,18 @@ impl WriteBackend for Backend {
 
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, bytes: BytesList) -> RusticResult<()> {
         self.check_healthy()?;
-        let (path, parts) = (path_of(kind, id), bytes.slice().iter().map(|it| &it[..]));
-        self.checked(
-            "write",
-            &path,
-            self.storage.write(&path, &parts.collect::<Vec<_>>()),
-        )
+        let (path, parts) = (
+            path_of(kind, id),
+            Vec::from_iter(bytes.slice().iter().map(|it| &it[..])),
+        );
+        if kind == FileType::Key {
+            self.new_key.get_or_init(|| path.clone());
+        }
+        let written = match kind {
+            FileType::Config => self.storage.write_new(&path, &parts),
+            _ => self.storage.write(&path, &parts),
+        };
+        self.checked("write", &path, written)
     }
 
     fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {

@@ -14,7 +14,8 @@ use rustic_core::repofile::MasterKey;
 use rustic_core::{ConfigOptions, Credentials, KeyOptions, RepositoryBackends, RepositoryOptions};
 
 use super::archive::{Staged, save_volumes};
-use super::repository::{Access, Repository};
+use super::error::{Error, Result};
+use super::repository::{Access, Repository, connect};
 use super::restore::{restore, verify};
 use super::storage::{Backend, Directory, Range, Storage};
 use crate::host::clock;
@@ -51,6 +52,10 @@ impl Storage for Failing {
             0 => Err(io::ErrorKind::StorageFull.into()),
             _ => self.0.write(path, parts),
         }
+    }
+
+    fn write_new(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
+        self.0.write_new(path, parts)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -120,7 +125,7 @@ impl Setup {
         self.access(0).step(|it| it.list("data")).unwrap()
     }
 
-    fn back_up(&mut self, failing_write: usize) -> io::Result<Vec<Snapshot>> {
+    fn back_up(&mut self, failing_write: usize) -> Result<Vec<Snapshot>> {
         self.fixture.capture();
         let (names, created_millis) = self.volumes;
         let source = Source {
@@ -280,6 +285,47 @@ fn a_trial_restore_finds_damage() {
         }
         fs::write(&pack, intact).unwrap();
     }
+}
+
+#[test]
+fn a_repository_is_created_only_on_request_and_where_nothing_is() {
+    let setup = Setup::new();
+    let (storage, password) = (
+        Arc::new(Directory(setup.path.clone())),
+        Secret("password".to_owned()),
+    );
+    let config = storage.read("config", None).unwrap();
+    assert!(storage.write_new("config", &[b"other"]).is_err());
+    assert_eq!(storage.read("config", None).unwrap(), config);
+
+    storage.write("data/ab/abcd", &[b"pack"]).unwrap();
+    storage.remove("config").unwrap();
+    let refused = connect(Arc::clone(&storage) as _, &password, true);
+    assert!(
+        matches!(refused, Err(Error::Occupied("data"))),
+        "{refused:?}"
+    );
+    fs::remove_dir_all(&setup.path).unwrap();
+    assert!(matches!(
+        connect(storage, &password, false),
+        Err(Error::NotCreated)
+    ));
+    assert!(!setup.path.exists());
+}
+
+#[test]
+fn a_repository_that_disappears_is_not_empty() {
+    let setup = Setup::new();
+    let repository = setup.open(usize::MAX);
+    fs::remove_dir_all(&setup.path).unwrap();
+    assert!(repository.list("data").is_err() && repository.prune(true).is_err());
+    assert!(
+        repository
+            .backend
+            .storage
+            .write("data/ab/abcd", &[])
+            .is_err()
+    );
 }
 
 #[test]

@@ -6,6 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use flotilla_switch_protocol::keeper::HOST_DIRECTORY;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -61,6 +63,25 @@ pub(crate) fn save_volatile(path: &Path, value: &impl Serialize) -> io::Result<(
 
 /// Replaces a file, which only its owner can read. After a power cut it has either its old or its new content.
 pub(crate) fn write_durably(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    fs::rename(write_beside(path, parts)?, path)?;
+    sync_parent(path)
+}
+
+/// The same for a file that must not exist.
+pub(crate) fn create_durably(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    let new = write_beside(path, parts)?;
+    let renamed = match renameat_with(CWD, &new, CWD, path, RenameFlags::NOREPLACE) {
+        // NFS lacks that flag.
+        Err(Errno::INVAL) if !fs::exists(path)? => fs::rename(&new, path),
+        Err(Errno::INVAL) => Err(io::ErrorKind::AlreadyExists.into()),
+        renamed => renamed.map_err(io::Error::from),
+    };
+    renamed.inspect_err(|_| drop(fs::remove_file(&new)))?;
+    sync_parent(path)
+}
+
+/// Writes the next content of a file to disk under another name, and returns that.
+fn write_beside(path: &Path, parts: &[&[u8]]) -> io::Result<PathBuf> {
     let new = path.with_added_extension("new");
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
@@ -69,8 +90,7 @@ pub(crate) fn write_durably(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
         file.sync_all()
     });
     written.inspect_err(|_| drop(fs::remove_file(&new)))?;
-    fs::rename(new, path)?;
-    sync_parent(path)
+    Ok(new)
 }
 
 /// Makes the creation, removal or renaming of an entry survive a power cut.

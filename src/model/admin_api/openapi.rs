@@ -318,8 +318,8 @@ fn protection(api: &mut Api) {
         "setRepository",
         "Set the repository for backups",
     )
-    .body::<RepositoryRequest>()
-    .json::<Repository>(200, "The repository.")
+    .body::<RepositoryOptions>()
+    .json::<OpenedRepository>(200, "The repository.")
     .error(
         403,
         "The client used neither the Unix socket nor a TLS client certificate.",

@@ -68,9 +68,48 @@ impl VolumeStatus {
 /// The body of `POST /flotilla/v1/repository`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct RepositoryOptions {
+    /// The basic options.
+    #[serde(flatten)]
+    pub request: RepositoryRequest,
+    /// Create the repository and its bucket if they are missing. By default, only a cluster's first repository is
+    /// created, and no bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub create: Option<bool>,
+    /// The URL of the HTTP proxy through which nodes reach S3. It is not used if they reach only the server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+    /// The hosts that are reached without the proxy, as in `NO_PROXY`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_proxy: Option<String>,
+}
+
+impl std::fmt::Debug for RepositoryOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RepositoryOptions")
+    }
+}
+
+/// The response to `POST /flotilla/v1/repository`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct OpenedRepository {
+    /// The repository.
+    #[serde(flatten)]
+    pub repository: Repository,
+    /// True if this request has created it.
+    #[serde(default)]
+    pub is_new: bool,
+}
+
+/// The basic [`RepositoryOptions`]. It is a valid body by itself.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
 pub struct RepositoryRequest {
-    /// `s3:https://HOST/BUCKET/PREFIX` or `NODE:/PATH`. A repository is created there if there is none.
+    /// `s3:https://HOST/BUCKET/PREFIX`, `s3:https://BUCKET.HOST/PREFIX` or `NODE:/PATH`.
     pub location: String,
     /// The repository's password. It is not stored.
     pub password: String,

@@ -11,7 +11,9 @@ use api_compat::volumes::protection::{BackupSchedule, Options};
 use flotilla_model::{NodeId, Realm, Volume, VolumeSpec};
 use flotilla_state::protection;
 use flotilla_switch_protocol::agent::{Kind, Secret};
-use flotilla_switch_protocol::keeper::{Bucket, Consistency, Location, Retention, Source};
+use flotilla_switch_protocol::keeper::{
+    Bucket, Consistency, Creation, Location, Retention, Source,
+};
 use jiff::Timestamp;
 
 use super::{check_interval, consistency, keeper_obstacle, pause_groups};
@@ -104,7 +106,8 @@ const fn retention([last, hourly, daily, weekly, monthly, yearly]: [u16; 6]) -> 
     }
 }
 
-/// Parses `s3:[http[s]://]HOST/BUCKET[/PREFIX]` or `NODE:/PATH`. `keys` are the access key's ID and its secret.
+/// Parses `s3:[http[s]://]HOST/BUCKET[/PREFIX]`, `s3:[http[s]://]BUCKET.HOST[/PREFIX]` or
+/// `NODE:/PATH`. `keys` are the access key's ID and its secret.
 pub fn parse_location(
     view: &View<'_>,
     text: &str,
@@ -135,7 +138,12 @@ pub fn parse_location(
         scheme.to_ascii_lowercase(),
         rest.split('/').filter(|it| !it.is_empty()),
     );
-    let (host, name) = parts.next().zip(parts.next()).ok_or_else(invalid)?;
+    let host = parts.next().ok_or_else(invalid)?;
+    // The keeper asks the server whether the host names a bucket.
+    let name = parts
+        .next()
+        .or(host.contains('.').then_some(""))
+        .ok_or_else(invalid)?;
     if !matches!(&*scheme, "http" | "https") || host.contains('@') {
         return Err(
             "an S3 address begins with https:// or http://, and has no credentials".to_owned(),
@@ -151,6 +159,8 @@ pub fn parse_location(
         region,
         access_key: Secret(access_key.trim().to_owned()),
         secret_key: Secret(secret_key.trim().to_owned()),
+        is_virtual_hosted: false,
+        proxy: None,
     }))
 }
 
@@ -163,16 +173,25 @@ fn host_and_region(host: &str, given: Option<&str>) -> (String, String) {
     let amazons = [".amazonaws.com", ".amazonaws.com.cn"]
         .iter()
         .find_map(|it| host.strip_suffix(it));
-    let last = amazons
-        .filter(|it| it.starts_with("s3"))
-        .and_then(|it| it.rsplit('.').next());
-    match last {
+    // A bucket's name may come before the label `s3`, or one such as `s3-eu-west-1`.
+    let labels = Vec::from_iter(amazons.into_iter().flat_map(|it| it.split('.')));
+    let is_amazons = labels.iter().any(|it| *it == "s3" || it.starts_with("s3-"));
+    match labels.last().copied().filter(|_| is_amazons) {
         Some("s3") => (
-            host.replacen("s3.", &format!("s3.{given}."), 1),
+            host.replace("s3.amazonaws.", &format!("s3.{given}.amazonaws.")),
             given.to_owned(),
         ),
         Some(last) => (host.clone(), last.trim_start_matches("s3-").to_owned()),
         None => (host, given.to_owned()),
+    }
+}
+
+/// Decides what is created if a repository is missing. Unless the request says so, only a cluster's first one is.
+pub fn creation(view: &View<'_>, is_requested: Option<bool>) -> Creation {
+    match (is_requested, protection::repository(view.cluster)) {
+        (Some(true), _) => Creation::WithBucket,
+        (None, None) => Creation::Repository,
+        (Some(false), _) | (None, Some(_)) => Creation::Never,
     }
 }
 

@@ -238,6 +238,16 @@ fn a_bucket_is_reached_in_its_region() {
             "s3.dualstack.eu-west-1.amazonaws.com eu-west-1",
         ),
         (
+            "my.bucket.s3.eu-west-1.amazonaws.com",
+            None,
+            "my.bucket.s3.eu-west-1.amazonaws.com eu-west-1",
+        ),
+        (
+            "s3.s3.amazonaws.com",
+            Some("eu-west-1"),
+            "s3.s3.eu-west-1.amazonaws.com eu-west-1",
+        ),
+        (
             "s3.example.org:9000",
             Some("home"),
             "s3.example.org:9000 home",

@@ -61,10 +61,7 @@ pub(super) async fn perform(
         }
         Protection::Job(id) => respond(protector.operation(&id).await),
         Protection::Repository => respond(protector.repository()),
-        Protection::SetRepository => {
-            let set = protector.set_repository(&read_json(body)?).await;
-            respond(set.and_then(|()| protector.repository()))
-        }
+        Protection::SetRepository => respond(protector.set_repository(&read_json(body)?).await),
         Protection::ForgetRepository => {
             protector.forget_repository().await.map_err(from_manager)?;
             Ok(reply::status(StatusCode::NO_CONTENT))

@@ -153,7 +153,7 @@ pub enum Location {
 pub struct Bucket {
     /// The server's URL, without a path.
     pub endpoint: String,
-    /// The bucket's name.
+    /// The bucket's name. In a [`Job::Open`], it may be the start of the prefix, if the server's host names the bucket.
     pub name: String,
     /// The prefix of all keys. It is empty or ends with a slash.
     pub prefix: String,
@@ -163,6 +163,33 @@ pub struct Bucket {
     pub access_key: Secret,
     /// The secret access key.
     pub secret_key: Secret,
+    /// Requests have the bucket's name before the server's host name, instead of in their path.
+    #[serde(default)]
+    pub is_virtual_hosted: bool,
+    /// The HTTP proxy.
+    #[serde(default)]
+    pub proxy: Option<Proxy>,
+}
+
+/// An HTTP proxy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proxy {
+    /// Its URL, which may have a password.
+    pub url: Secret,
+    /// The hosts that are reached without it, as in `NO_PROXY`.
+    pub exceptions: String,
+}
+
+/// What is created if a repository is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Creation {
+    /// Nothing.
+    Never,
+    /// The repository, in a bucket that exists.
+    Repository,
+    /// The repository and its bucket.
+    WithBucket,
 }
 
 /// A restic repository.
@@ -195,7 +222,9 @@ pub struct Retention {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Job {
-    /// Opens or creates a repository with a password. Results in [`Outcome::Key`].
+    /// Opens a repository with a password. Results in [`Outcome::Opened`].
+    Open(Location, Secret, Creation),
+    /// The same from a leader of version 0.3.0. Results in [`Outcome::Key`].
     Connect(Location, Secret),
     /// Backs up volumes, which share a pause. Results in [`Outcome::Snapshots`].
     Backup(Repository, BTreeMap<String, Source>),
@@ -224,7 +253,7 @@ impl Job {
     /// Returns the location of the repository that it uses.
     pub const fn location(&self) -> Option<&Location> {
         match self {
-            Self::Connect(location, _) => Some(location),
+            Self::Open(location, ..) | Self::Connect(location, _) => Some(location),
             Self::Backup(repository, _)
             | Self::SaveState(repository, ..)
             | Self::List(repository, _)
@@ -369,6 +398,13 @@ pub enum Outcome {
     Done,
     /// See [`Repository::key`].
     Key(Secret),
+    /// A repository was opened.
+    Opened {
+        /// Its exact location and its key.
+        repository: Repository,
+        /// It was created just now.
+        is_new: bool,
+    },
     /// Snapshots.
     Snapshots(Vec<Snapshot>),
     /// The snapshot that was restored, and the labels that its volume had.

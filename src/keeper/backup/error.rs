@@ -1,0 +1,67 @@
+//! Why a job fails in the repository.
+
+use std::io;
+
+pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A failure of a worker.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Storage(#[from] Failure),
+
+    #[error("wrong password for the repository")]
+    WrongPassword,
+    #[error(
+        "the repository is missing: restore it, or create another one with `flotilla volume repository --create`"
+    )]
+    MissingRepository,
+    #[error("the bucket {0} does not exist: check its name, or create it with --create")]
+    MissingBucket(String),
+    #[error(
+        "the location names no bucket: expected s3:https://HOST/BUCKET/PREFIX or s3:https://BUCKET.HOST/PREFIX"
+    )]
+    NoBucketName,
+    #[error("there is no repository yet: check the location, or create one with --create")]
+    NotCreated,
+    #[error("the server has the repository's `config`, but does not list it: check the location")]
+    Unlisted,
+    #[error(
+        "the location has files in `{0}`, but no `config`: restore that file, or choose another location"
+    )]
+    Occupied(&'static str),
+    #[error("the repository is damaged (`restic check` finds out more): {0}")]
+    Damaged(String),
+
+    #[error("volume {0} has no snapshots")]
+    NoSnapshots(String),
+    #[error("volume {volume} has no snapshot {id}")]
+    NoSuchSnapshot { volume: String, id: String },
+    #[error("several snapshots start with {0}")]
+    AmbiguousId(String),
+    #[error("several volumes were backed up as {volume}, so name a snapshot: their latest ones are {}", latest.join(", "))]
+    SeveralVolumes { volume: String, latest: Vec<String> },
+    #[error("the cluster's state did not arrive")]
+    NoState,
+}
+
+/// The first failure of a job's files. `rustic_core` cannot carry it, so its text is kept.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
+pub(super) struct Failure {
+    pub(super) cause: Cause,
+    pub(super) text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// Another job has deleted a file since it was listed.
+    Outdated,
+    /// Another program has just created the repository.
+    Exists,
+    Other,
+}
