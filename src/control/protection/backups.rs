@@ -24,6 +24,7 @@ use crate::leader::term::Term;
 
 /// The shortest interval at which scheduled backups include the cluster's state.
 const STATE_INTERVAL: Duration = Duration::from_hours(1);
+const FAILED_TRIAL: &str = "the trial restore has failed";
 const PRUNE_INTERVAL: Duration = Duration::from_hours(24);
 /// The number of chunks of the state that are sent to a node at once. Each has 1 MiB at most.
 const STATE_CHUNKS: usize = 32;
@@ -68,11 +69,11 @@ impl Protector {
     pub async fn snapshots(&self, name: String) -> Result<Vec<Snapshot>, Error> {
         let repository = self.open_repository()?;
         let (node, term) = (self.node_for(&repository.location)?, self.core.term());
-        snapshots_in(
-            self.core
-                .run_on_keeper(&term, node, Job::List(repository, name))
-                .await?,
-        )
+        let listed = self
+            .core
+            .run_on_keeper(&term, node, Job::List(repository, name))
+            .await?;
+        Ok(snapshots_in(listed)?.into_iter().map(describe).collect())
     }
 
     /// Backs up a volume with those that share its pause. Trial restores and the repository's upkeep follow when they
@@ -101,31 +102,30 @@ impl Protector {
             self.free_space(term, node, &repository).await;
         }
         let snapshots = snapshots_in(outcome?)?;
-        for Snapshot { volume, .. } in &snapshots {
+        for keeper::Snapshot { volume, .. } in &snapshots {
             self.commit_step(term, volume, ProtectionStep::BackedUp(began))
                 .await?;
         }
         let upkeep = self.keep_up(term, node, &repository, is_manual).await;
-        for Snapshot { volume, .. } in &snapshots {
-            let verified = self.verify_if_due(term, node, &repository, volume).await;
+        for snapshot in &snapshots {
+            let (volume, warnings) = (&snapshot.volume, snapshot.warnings.iter().cloned());
+            let verified = self.verify_if_due(term, node, &repository, snapshot).await;
             let failures = [
-                verified
-                    .err()
-                    .map(|why| format!("the trial restore has failed: {why}")),
+                verified.err().map(|why| format!("{FAILED_TRIAL}: {why}")),
                 upkeep.clone().err(),
             ];
-            let failures: Vec<_> = failures.into_iter().flatten().collect();
+            let failures: Vec<_> = warnings.chain(failures.into_iter().flatten()).collect();
             failures
                 .iter()
                 .for_each(|why| tracing::warn!(volume, "{why}"));
             term.protection
-                .aftermath
+                .follow_ups
                 .lock()
                 .insert(volume.clone(), failures);
         }
         let failure = term
             .protection
-            .aftermath
+            .follow_ups
             .lock()
             .get(name)
             .and_then(|it| it.first().cloned());
@@ -133,7 +133,7 @@ impl Protector {
             Some(why) => Err(Error::Conflict(format!(
                 "the volume was backed up, but {why}"
             ))),
-            None => Ok(snapshots),
+            None => Ok(snapshots.into_iter().map(describe).collect()),
         }
     }
 
@@ -142,14 +142,15 @@ impl Protector {
         term: &Term,
         node: NodeId,
         repository: &Repository,
-        name: &str,
+        snapshot: &keeper::Snapshot,
     ) -> Result<(), Error> {
+        let name = &snapshot.volume;
         let volume = record(&self.core.cluster(), name)?;
-        if !volume
-            .options()
-            .verify
-            .is_some_and(|it| has_passed(clock::now(), volume.protection.verified, it))
-        {
+        let is_due = |interval| has_passed(clock::now(), volume.protection.verified, interval);
+        // One that has failed is repeated after the next backup.
+        let has_failed = (term.protection.follow_ups.lock().get(name))
+            .is_some_and(|it| it.iter().any(|it| it.starts_with(FAILED_TRIAL)));
+        if !(snapshot.needs_trial || has_failed || volume.options().verify.is_some_and(is_due)) {
             return Ok(());
         }
         self.core
@@ -285,9 +286,9 @@ impl Protector {
     }
 }
 
-fn snapshots_in(outcome: Outcome) -> Result<Vec<Snapshot>, Error> {
+fn snapshots_in(outcome: Outcome) -> Result<Vec<keeper::Snapshot>, Error> {
     match outcome {
-        Outcome::Snapshots(snapshots) => Ok(snapshots.into_iter().map(describe).collect()),
+        Outcome::Snapshots(snapshots) => Ok(snapshots),
         _ => Err(unexpected()),
     }
 }

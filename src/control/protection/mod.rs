@@ -73,7 +73,7 @@ pub(crate) struct ProtectionState {
     /// Since when another node has been a better standby for each volume.
     misplaced: Mutex<BTreeMap<String, Instant>>,
     /// Why the last trial restore of each volume, or the upkeep after its backup, has failed.
-    aftermath: Mutex<BTreeMap<String, Vec<String>>>,
+    follow_ups: Mutex<BTreeMap<String, Vec<String>>>,
     /// Held while the cluster's state is saved or the repository is pruned. It has the time of the last prune after a failure.
     upkeep: tokio::sync::Mutex<Option<jiff::Timestamp>>,
     /// Backups share it, and a prune needs it alone: it would hide data that a new snapshot refers to.
@@ -256,7 +256,7 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
     failures.extend(obstacle.map(|why| format!("its copy cannot be promoted: {why}")));
     failures.extend(
         state
-            .aftermath
+            .follow_ups
             .lock()
             .get(name)
             .cloned()

@@ -13,14 +13,16 @@ use std::time::Duration;
 use flotilla_switch_protocol::keeper::{Retention, Snapshot, Source};
 use rustic_core::jiff::Timestamp;
 use rustic_core::jiff::tz::TimeZone;
-use rustic_core::repofile::SnapshotFile;
+use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{
-    BackupOptions, IndexedIdsStatus, LocalSource, ReadSource, ReadSourceEntry, RusticResult,
+    BackupOptions, IndexedIdsStatus, LocalSource, ParentOptions, ReadSource, ReadSourceEntry,
+    RusticResult,
 };
 use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
 use super::error::{Error, Result};
+use super::integrity;
 use super::repository::{Access, Repository, describe, path_of};
 use super::storage::Backend;
 use crate::host::clock;
@@ -64,6 +66,9 @@ pub(super) struct Description {
     directory: Option<Directory>,
     /// How often the volume's directory has been replaced. A move to another node does not count.
     pub(super) replacements: u64,
+    /// The repository was checked for lost data first. Version 0.3.0 did not do that.
+    #[serde(default)]
+    is_inspected: bool,
 }
 
 impl Description {
@@ -80,45 +85,94 @@ pub(super) fn save_volumes<'a>(
     sources: &BTreeMap<String, Source>,
     staged: impl IntoIterator<Item = &'a Staged>,
 ) -> Result<Vec<Snapshot>> {
-    let mut saved = Vec::new();
+    let (lost, mut ids, mut saved) = (integrity::inspect(access)?, Vec::new(), Vec::new());
     let result = sources
         .iter()
         .zip(staged)
         .try_for_each(|((volume, source), staged)| {
-            saved.push(access.step(|it| save_volume(it, volume, source, staged))?);
+            let lost = lost.as_deref().unwrap_or_default();
+            let (file, snapshot) =
+                access.step(|it| save_volume(it, (volume, source, staged), lost))?;
+            ids.push(file);
+            saved.push(snapshot);
             Ok(())
         });
+    let warning = result.and_then(|()| {
+        lost.is_some()
+            .then(|| warning_after_loss(access, &ids))
+            .transpose()
+    });
     let finish = |repository: Repository| {
-        if result.is_err() {
+        if warning.is_err() {
             // Repeated attempts would push the older snapshots of these volumes out.
-            let ids: Vec<_> = saved.iter().map(|it| it.id).collect();
             let deleted = repository.inner.delete_snapshots(&ids);
             deleted.map_err(|it| repository.backend.explain(it))?;
         }
         // After a failure this deletes something only if the retention was lowered, which frees a full repository.
-        sources.iter().try_for_each(|(volume, source)| {
+        let mut expiring = sources.iter().filter(|_| lost.is_none());
+        expiring.try_for_each(|(volume, source)| {
             let forget = |it| repository.forget(&path_of(volume), Some(source.created_millis), it);
             source.retention.map_or(Ok(()), forget)
         })
     };
     let finished = access.step(finish);
-    result.and(finished)?;
-    let snapshots = saved.iter().zip(sources.keys());
-    Ok(snapshots.map(|(it, volume)| describe(it, volume)).collect())
+    let warning = warning?;
+    finished?;
+    saved
+        .iter_mut()
+        .for_each(|it| it.warnings.extend(warning.clone()));
+    Ok(saved)
 }
 
+/// Describes what remains of a loss of data, once the `new` snapshots have uploaded theirs again.
+fn warning_after_loss(access: &Access<'_>, new: &[SnapshotId]) -> Result<String> {
+    let incomplete = integrity::review(access)?;
+    if incomplete.iter().any(|it| new.contains(&it.id)) {
+        return Err(Error::Damaged(
+            "a new snapshot lacked data, and was deleted".to_owned(),
+        ));
+    }
+    let ids = Vec::from_iter(
+        incomplete
+            .iter()
+            .map(|it| format!("{:.8}", it.id.to_hex().as_str())),
+    );
+    Ok(match ids.is_empty() {
+        true => {
+            "the repository had lost data, which was uploaded again: check its storage".to_owned()
+        }
+        false => format!(
+            "the repository has lost data, so no snapshot expires until those that lack it are removed with `restic \
+             forget {}`",
+            ids.join(" ")
+        ),
+    })
+}
+
+/// Saves one volume. `lost` are the snapshots that lack data.
 fn save_volume(
     repository: Repository,
-    volume: &str,
-    source: &Source,
-    staged: &Staged,
-) -> Result<SnapshotFile> {
+    (volume, source, staged): (&str, &Source, &Staged),
+    lost: &[SnapshotFile],
+) -> Result<(SnapshotId, Snapshot)> {
     let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
     let earlier = repository.own_snapshots(&path_of(volume), Some(source.created_millis))?;
     let last = earlier.last().map(Description::of).unwrap_or_default();
-    let is_replaced =
-        (last.directory).is_some_and(|it| it.0 == staged.directory.0 && it != staged.directory);
+    let is_replaced = (last.directory.as_ref())
+        .is_some_and(|it| it.0 == staged.directory.0 && *it != staged.directory);
+    let is_affected = lost.iter().any(|it| it.paths.contains(&path_of(volume)));
+    let all = is_affected
+        .then(|| repository.snapshots(&path_of(volume)))
+        .transpose()?;
+    let parent = all
+        .iter()
+        .flatten()
+        .rfind(|it| it.hostname == repository.host_name);
+    // `rustic_core` takes over the directories of the last snapshot without checking that they exist.
+    let is_parent_lost = parent.is_some_and(|parent| lost.iter().any(|it| it.id == parent.id));
+    let needs_trial = is_parent_lost || !(earlier.is_empty() || last.is_inspected);
     let description = Description {
+        is_inspected: true,
         directory: Some(staged.directory.clone()),
         replacements: last.replacements.saturating_add(is_replaced.into()),
         checksum: Some(checksum.text()),
@@ -130,7 +184,7 @@ fn save_volume(
         ..draft(&repository, staged.time)?
     };
     let (repository, path) = (repository.map(|it| it.to_indexed_ids())?, path_of(volume));
-    let saved = save(&repository, &staged.tree, &path, snapshot)?;
+    let saved = save(&repository, &staged.tree, &path, snapshot, is_parent_lost)?;
     // The snapshot also has its root and the directory of all volumes.
     let counted = saved
         .summary
@@ -143,7 +197,13 @@ fn save_volume(
             "a new snapshot lacked files, and was deleted",
         ));
     }
-    Ok(saved)
+    Ok((
+        saved.id,
+        Snapshot {
+            needs_trial,
+            ..describe(&saved, volume)
+        },
+    ))
 }
 
 /// Saves the cluster's state, which consists of `parts`. They are joined in the directory `scratch`.
@@ -167,12 +227,16 @@ pub(super) fn save_state(
     for part in parts {
         io::copy(&mut File::open(part)?, &mut whole)?;
     }
+    let lost = integrity::inspect(access)?;
     access.step(|repository| {
         let snapshot = draft(&repository, clock::wall())?;
         let repository = repository.map(|it| it.to_indexed_ids())?;
-        save(&repository, scratch, STATE_PATH, snapshot)
+        save(&repository, scratch, STATE_PATH, snapshot, true)
     })?;
-    access.step(|it| it.forget(STATE_PATH, None, retention))
+    match lost {
+        None => access.step(|it| it.forget(STATE_PATH, None, retention)),
+        Some(_) => Ok(()),
+    }
 }
 
 fn draft(repository: &Repository, time: Duration) -> Result<SnapshotFile> {
@@ -186,15 +250,18 @@ fn draft(repository: &Repository, time: Duration) -> Result<SnapshotFile> {
     })
 }
 
+/// Saves a tree. With `reads_all`, nothing is taken over from the last snapshot.
 fn save(
     repository: &Repository<IndexedIdsStatus>,
     tree: &Path,
     path: &str,
     snapshot: SnapshotFile,
+    reads_all: bool,
 ) -> Result<SnapshotFile> {
     let backend = &repository.backend;
     let options = BackupOptions::default()
         .as_path(PathBuf::from(path))
+        .parent_opts(ParentOptions::default().force(reads_all))
         .no_scan(true);
     let (saving, filter) = (options.ignore_save_opts, &options.ignore_filter_opts);
     // A source omits its own directory, whose owner and mode are needed too.

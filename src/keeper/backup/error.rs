@@ -63,5 +63,7 @@ pub(super) enum Cause {
     Outdated,
     /// Another program has just created the repository.
     Exists,
+    /// A pack is missing or too short.
+    LostData,
     Other,
 }

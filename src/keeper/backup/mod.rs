@@ -9,11 +9,13 @@
 //! | `repository` | opening it, and listing and deleting snapshots |
 //! | `archive`, `restore` | writing and reading snapshots |
 //! | `checksum` | what a snapshot must contain |
+//! | `integrity` | lost and damaged packs |
 //! | `storage`, `s3`, `remote`, `retry` | where its files are |
 
 mod archive;
 pub(crate) mod checksum;
 mod error;
+mod integrity;
 pub(crate) mod remote;
 mod repository;
 mod restore;

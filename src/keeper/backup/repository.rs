@@ -155,9 +155,15 @@ impl Repository {
 impl<S: rustic_core::Open> Repository<S> {
     /// Returns the snapshots of a path from all clusters, oldest first.
     pub(super) fn snapshots(&self, path: &str) -> Result<Vec<SnapshotFile>> {
-        let found = self
-            .inner
-            .get_matching_snapshots(|it| it.paths.contains(path));
+        self.matching_snapshots(|it| it.paths.contains(path))
+    }
+
+    /// Returns snapshots, oldest first.
+    pub(super) fn matching_snapshots(
+        &self,
+        is_wanted: impl FnMut(&SnapshotFile) -> bool,
+    ) -> Result<Vec<SnapshotFile>> {
+        let found = self.inner.get_matching_snapshots(is_wanted);
         let mut found = found.map_err(|it| self.backend.explain(it))?;
         // `rustic_core` skips the snapshots that it cannot read.
         self.backend.failure().map_or(Ok(()), Err)?;
@@ -259,6 +265,8 @@ pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
         time_millis: snapshot.time.timestamp().as_millisecond(),
         bytes: summary.map_or(0, |it| it.total_bytes_processed),
         added_bytes: summary.map_or(0, |it| it.data_added_packed),
+        warnings: Vec::new(),
+        needs_trial: false,
     }
 }
 

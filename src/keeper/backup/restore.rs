@@ -13,8 +13,9 @@ use rustix::fs::FileType;
 
 use super::archive::Description;
 use super::checksum::Checksum;
-use super::error::{Error, Result};
-use super::repository::{Repository, damaged, describe, origin, path_of};
+use super::error::{Cause, Error, Failure, Result};
+use super::integrity;
+use super::repository::{Access, Repository, damaged, describe, origin, path_of};
 use crate::tree::{
     Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, TreePath, TreeWriter,
 };
@@ -71,12 +72,26 @@ fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> Result<()> {
     }
 }
 
-/// Reads this cluster's latest snapshot of a volume.
-pub(super) fn verify(repository: Repository, volume: &str) -> Result<()> {
-    let mut all = repository.snapshots(&path_of(volume))?.into_iter();
-    let latest = all.rfind(|it| it.hostname == repository.host_name);
-    let latest = latest.ok_or_else(|| damaged("the volume's snapshots are gone"))?;
-    read(repository, volume, &latest, None).map(drop)
+/// Reads this cluster's latest snapshot of a volume. If it is damaged, the next backup uploads the data again.
+pub(super) fn verify(access: &Access<'_>, volume: &str) -> Result<()> {
+    let latest = |repository: &Repository| {
+        let mut all = repository.snapshots(&path_of(volume))?.into_iter();
+        let latest = all.rfind(|it| it.hostname == repository.host_name);
+        latest.ok_or_else(|| damaged("the volume's snapshots are gone"))
+    };
+    let result =
+        access.step(|it| latest(&it).and_then(|snapshot| read(it, volume, &snapshot, None)));
+    if let Err(
+        Error::Damaged(_)
+        | Error::Storage(Failure {
+            cause: Cause::LostData,
+            ..
+        }),
+    ) = &result
+    {
+        integrity::isolate_damage(access, &access.step(|it| latest(&it))?)?;
+    }
+    result.map(drop)
 }
 
 fn read(

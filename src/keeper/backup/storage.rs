@@ -22,6 +22,9 @@ use crate::tree::{Space, remove_all};
 /// The limit for one file, which is held in memory. restic's packs have 128 MiB at most.
 pub(super) const MAX_FILE_BYTES: u64 = 256 << 20;
 pub(super) const CONFIG: &str = "config";
+/// The file that exists while snapshots lack data, and the directory of damaged packs. restic ignores both.
+pub(super) const MARKER: &str = "damaged";
+pub(super) const QUARANTINE: &str = "quarantine";
 const PACKS: &str = "data";
 const DIRECTORIES: [&str; 5] = [PACKS, "index", "keys", "locks", "snapshots"];
 
@@ -59,10 +62,10 @@ impl Directory {
     /// Fails for a path that no repository has. Other nodes choose these paths.
     fn path(&self, path: &str) -> io::Result<PathBuf> {
         let mut names = path.split('/');
-        let is_valid = names
-            .next()
-            .is_some_and(|it| it == CONFIG || DIRECTORIES.contains(&it))
-            && names.all(|it| !it.is_empty() && it.bytes().all(|it| it.is_ascii_hexdigit()));
+        let is_valid = names.next().is_some_and(|it| {
+            [CONFIG, MARKER, QUARANTINE].contains(&it) || DIRECTORIES.contains(&it)
+        }) && names
+            .all(|it| !it.is_empty() && it.bytes().all(|it| it.is_ascii_hexdigit()));
         match is_valid {
             true => Ok(self.0.join(path)),
             false => Err(io::Error::other(format!("invalid path: {path:?}"))),
@@ -171,6 +174,9 @@ impl Backend {
         result.map_err(|error| {
             let cause = match (error.kind(), verb, path.split('/').next()) {
                 (io::ErrorKind::NotFound, "read", Some("snapshots" | "index")) => Cause::Outdated,
+                (io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof, "read", Some(PACKS)) => {
+                    Cause::LostData
+                }
                 (io::ErrorKind::AlreadyExists, "write", Some(CONFIG)) => Cause::Exists,
                 _ => Cause::Other,
             };
@@ -231,7 +237,10 @@ impl ReadBackend for Backend {
         let read = self.storage.read(&path, Some((offset, length)));
         let read = read.and_then(|bytes| match bytes.len() == length as usize {
             true => Ok(bytes.into()),
-            false => Err(io::Error::other("the file is truncated")),
+            false => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the file is truncated",
+            )),
         });
         self.checked("read", &path, read)
     }
@@ -270,7 +279,7 @@ impl WriteBackend for Backend {
     }
 }
 
-fn path_of(kind: FileType, id: &Id) -> String {
+pub(super) fn path_of(kind: FileType, id: &Id) -> String {
     let hex = id.to_hex();
     let name = hex.as_str();
     match kind {

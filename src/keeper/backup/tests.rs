@@ -265,26 +265,74 @@ fn a_prune_keeps_the_data_of_a_backup_in_progress() {
     assert_eq!(setup.restored(), describe(&setup.fixture.volume));
 }
 
+type Fault = fn(&Path, Vec<u8>) -> io::Result<()>;
+
 #[test]
-fn a_trial_restore_finds_damage() {
-    let mut setup = Setup::new();
-    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
-    setup.back_up(usize::MAX).unwrap();
-    verify(setup.open(0), "data").unwrap();
-    for (name, _) in Directory(setup.path.clone()).list("data").unwrap() {
-        let pack = setup.path.join(format!("data/{name:.2}/{name}"));
-        let intact = fs::read(&pack).unwrap();
-        let flipped = [&[!intact[0]], &intact[1..]].concat();
-        for damaged in [&flipped, &intact[..5]] {
-            fs::write(&pack, damaged).unwrap();
-            let error = verify(setup.open(0), "data").unwrap_err().to_string();
-            assert!(
-                error.contains("damaged") || error.contains("truncated"),
-                "{error}"
-            );
+fn lost_or_damaged_data_is_uploaded_again() {
+    let faults: [Fault; 4] = [
+        |pack, _| fs::remove_file(pack),
+        |pack, bytes| fs::write(pack, &bytes[..2]),
+        |pack, bytes| fs::write(pack, &bytes[..bytes.len() - 1]),
+        |pack, bytes| fs::write(pack, [&[!bytes[0]], &bytes[1..]].concat()),
+    ];
+    // One pack has the content, and one has the directories.
+    for (number, fault) in (0..8).map(|it| (it, faults[it / 2])) {
+        let mut setup = Setup::new();
+        fs::create_dir(setup.fixture.volume.join("directory")).unwrap();
+        fs::write(setup.fixture.volume.join("directory/file"), "content").unwrap();
+        setup.back_up(usize::MAX).unwrap();
+        verify(&setup.access(0), "data").unwrap();
+        let mut packs = Directory(setup.path.clone()).list("data").unwrap();
+        packs.sort_by_key(|(_, size)| *size);
+        let pack = setup
+            .path
+            .join(format!("data/{0:.2}/{0}", packs[number % 2].0));
+        fault(&pack, fs::read(&pack).unwrap()).unwrap();
+        // Only reading finds damage that leaves the size unchanged.
+        if number >= 6 {
+            verify(&setup.access(usize::MAX), "data").unwrap_err();
         }
-        fs::write(&pack, intact).unwrap();
+        let next = setup.back_up(usize::MAX).unwrap().remove(0);
+        assert!(
+            next.needs_trial && next.warnings.concat().contains("lost data"),
+            "{number}: {next:?}"
+        );
+        verify(&setup.access(0), "data").unwrap();
+        assert_eq!(setup.restored(), describe(&setup.fixture.volume));
     }
+}
+
+#[test]
+fn no_snapshot_expires_while_one_lacks_data() {
+    let mut setup = Setup::new();
+    let (file, packs) = (
+        setup.fixture.volume.join("file"),
+        Directory(setup.path.clone()),
+    );
+    fs::write(&file, "first").unwrap();
+    let first = setup.back_up(usize::MAX).unwrap().remove(0).id;
+    let (pack, _) = packs
+        .list("data")
+        .unwrap()
+        .into_iter()
+        .min_by_key(|it| it.1)
+        .unwrap();
+    packs.remove(&format!("data/{pack:.2}/{pack}")).unwrap();
+    fs::write(&file, "second").unwrap();
+    for _ in 0..3 {
+        let warnings = setup.back_up(usize::MAX).unwrap().remove(0).warnings;
+        assert!(
+            warnings
+                .concat()
+                .ends_with(&format!("`restic forget {first:.8}`")),
+            "{warnings:?}"
+        );
+    }
+    assert_eq!(setup.list().len(), 4);
+    packs.remove(&format!("snapshots/{first}")).unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    assert!(setup.back_up(usize::MAX).unwrap()[0].warnings.is_empty());
+    assert_eq!(setup.list().len(), 2);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::archive::{self, Staged};
 use super::error::{Error, Result};
 use super::repository::{self, Access};
 use super::storage::{Directory, Storage};
-use super::{remote, restore, retry, s3};
+use super::{integrity, remote, restore, retry, s3};
 use crate::host::{files, own_file};
 use crate::tree::IdMap;
 
@@ -124,7 +124,13 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
         (Job::Restore(repository, volume, snapshot), Some((target, ids))) => access(repository)
             .step(|it| restore::restore(it, volume, snapshot.as_deref(), (target, *ids))),
         (Job::Verify(repository, volume), _) => {
-            access(repository).step(|it| restore::verify(it, volume).map(done))
+            restore::verify(&access(repository), volume).map(done)
+        }
+        // Backups report the loss. The data of incomplete snapshots may still be wanted.
+        (Job::Prune(repository) | Job::PruneInPlace(repository), _)
+            if integrity::is_marked(&access(repository))? =>
+        {
+            Ok(Outcome::Done)
         }
         (Job::Prune(repository), _) => access(repository).step(|it| it.prune(true).map(done)),
         (Job::PruneInPlace(repository), _) => {

@@ -424,4 +424,10 @@ pub struct Snapshot {
     pub bytes: u64,
     /// The size that it added to the repository.
     pub added_bytes: u64,
+    /// What is wrong with it, or with the repository.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// It is new, and a trial restore must follow even if none is due.
+    #[serde(default)]
+    pub needs_trial: bool,
 }
