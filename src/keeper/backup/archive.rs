@@ -3,9 +3,8 @@
 //! **Invariant**: a snapshot has every entry of its stage, and the volumes of a backup get their snapshots together.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +13,14 @@ use flotilla_switch_protocol::keeper::{Retention, Snapshot, Source};
 use rustic_core::jiff::Timestamp;
 use rustic_core::jiff::tz::TimeZone;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
-use rustic_core::{
-    BackupOptions, IndexedIdsStatus, LocalSource, ParentOptions, ReadSource, ReadSourceEntry,
-    RusticResult,
-};
+use rustic_core::{BackupOptions, IndexedIdsStatus, LocalSource, ParentOptions};
 use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
-use super::error::{Error, Result};
+use super::error::{Cause, Error, Failure, Result};
 use super::integrity;
 use super::repository::{Access, Repository, describe, path_of};
-use super::storage::Backend;
+use super::source::{self, Readings};
 use crate::host::clock;
 use crate::stage::Stage;
 use crate::tree::manifest::Reader;
@@ -91,8 +87,19 @@ pub(super) fn save_volumes<'a>(
         .zip(staged)
         .try_for_each(|((volume, source), staged)| {
             let lost = lost.as_deref().unwrap_or_default();
-            let (file, snapshot) =
-                access.step(|it| save_volume(it, (volume, source, staged), lost))?;
+            let result = access.step(|it| save_volume(it, (volume, source, staged), lost));
+            if let Err(
+                Error::DamagedStage(_)
+                | Error::Storage(Failure {
+                    cause: Cause::Stage,
+                    ..
+                }),
+            ) = &result
+            {
+                // A stage without a manifest is made again.
+                fs::remove_file(&staged.manifest)?;
+            }
+            let (file, snapshot) = result?;
             ids.push(file);
             saved.push(snapshot);
             Ok(())
@@ -184,17 +191,18 @@ fn save_volume(
         ..draft(&repository, staged.time)?
     };
     let (repository, path) = (repository.map(|it| it.to_indexed_ids())?, path_of(volume));
-    let saved = save(&repository, &staged.tree, &path, snapshot, is_parent_lost)?;
+    let (saved, readings) = save(&repository, &staged.tree, &path, snapshot, is_parent_lost)?;
     // The snapshot also has its root and the directory of all volumes.
     let counted = saved
         .summary
         .as_ref()
         .map(|it| it.total_files_processed + it.total_dirs_processed);
-    if counted != Some(checksum.entries + 2) {
+    let mismatch = readings.first_mismatch(Reader::open(&staged.manifest)?)?;
+    if mismatch.is_some() || counted != Some(checksum.entries + 2) {
         let deleted = repository.inner.delete_snapshots(&[saved.id]);
         deleted.map_err(|it| repository.backend.explain(it))?;
-        return Err(super::repository::damaged(
-            "a new snapshot lacked files, and was deleted",
+        return Err(Error::DamagedStage(
+            mismatch.unwrap_or_default().to_string(),
         ));
     }
     Ok((
@@ -257,8 +265,8 @@ fn save(
     path: &str,
     snapshot: SnapshotFile,
     reads_all: bool,
-) -> Result<SnapshotFile> {
-    let backend = &repository.backend;
+) -> Result<(SnapshotFile, Readings)> {
+    let (backend, readings) = (&repository.backend, Readings::default());
     let options = BackupOptions::default()
         .as_path(PathBuf::from(path))
         .parent_opts(ParentOptions::default().force(reads_all))
@@ -267,73 +275,16 @@ fn save(
     // A source omits its own directory, whose owner and mode are needed too.
     let parent = tree.parent().unwrap_or(tree);
     let saved = LocalSource::new(saving, &options.excludes, filter, &[parent]).and_then(|files| {
-        let source = Strict(
-            Tree {
-                files,
-                root: tree.to_owned(),
-                name: Path::new(path).file_name().unwrap_or_default().to_owned(),
-            },
-            Arc::clone(backend),
-        );
+        let source = source::Source {
+            files,
+            root: tree.to_owned(),
+            name: Path::new(path).file_name().unwrap_or_default().to_owned(),
+            backend: Arc::clone(backend),
+            readings: readings.clone(),
+        };
         repository
             .inner
             .archive(&options, &source, snapshot, &[tree.to_owned()])
     });
-    saved.map_err(|it| backend.explain(it))
-}
-
-/// The entries of `files` from `root` down. The snapshot calls the root `name`.
-struct Tree {
-    files: LocalSource,
-    root: PathBuf,
-    name: OsString,
-}
-
-/// A source whose errors fail the job. `rustic_core` only skips such files.
-struct Strict<T>(T, Arc<Backend>);
-
-type Entries = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Strict<File>>>> + Send>;
-
-impl ReadSource for Strict<Tree> {
-    type Open = Strict<File>;
-    type Iter = Entries;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(None)
-    }
-
-    fn entries(&self) -> Entries {
-        let Self(Tree { files, root, name }, backend) = self;
-        let (tree, root, name, backend) = (
-            root.clone(),
-            root.clone(),
-            name.clone(),
-            Arc::clone(backend),
-        );
-        let entries = files.entries();
-        let entries =
-            entries.filter(move |it| it.as_ref().map_or(true, |it| it.path.starts_with(&tree)));
-        Box::new(entries.map(move |entry| {
-            let failed = |why: String| backend.fail(format!("cannot read the stage: {why}"));
-            let ReadSourceEntry { path, mut node, .. } =
-                entry.map_err(|it| failed(it.display_log()))?;
-            if path == root {
-                node.name = name.to_string_lossy().into_owned();
-            }
-            let file = node.is_file().then(|| File::open(&path)).transpose();
-            let file = file.map_err(|it| failed(it.to_string()))?;
-            let open = file.map(|file| Strict(file, Arc::clone(&backend)));
-            Ok(ReadSourceEntry { path, node, open })
-        }))
-    }
-}
-
-impl Read for Strict<File> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1
-            .failure()
-            .map_or(Ok(()), |it| Err(io::Error::other(it)))?;
-        let read = self.0.read(buffer);
-        read.inspect_err(|error| drop(self.1.fail(format!("cannot read the stage: {error}"))))
-    }
+    Ok((saved.map_err(|it| backend.explain(it))?, readings))
 }

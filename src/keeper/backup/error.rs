@@ -37,6 +37,11 @@ pub(super) enum Error {
     #[error("the repository is damaged (`restic check` finds out more): {0}")]
     Damaged(String),
 
+    #[error(
+        "the staged copy of {0} is damaged, so the next backup makes a new one: check the node's disk"
+    )]
+    DamagedStage(String),
+
     #[error("volume {0} has no snapshots")]
     NoSnapshots(String),
     #[error("volume {volume} has no snapshot {id}")]
@@ -65,5 +70,7 @@ pub(super) enum Cause {
     Exists,
     /// A pack is missing or too short.
     LostData,
+    /// A file of the stage cannot be read.
+    Stage,
     Other,
 }

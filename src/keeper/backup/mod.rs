@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `worker`, `error` | the child process, and its failures |
 //! | `repository` | opening it, and listing and deleting snapshots |
-//! | `archive`, `restore` | writing and reading snapshots |
+//! | `archive`, `source`, `restore` | writing and reading snapshots |
 //! | `checksum` | what a snapshot must contain |
 //! | `integrity` | lost and damaged packs |
 //! | `storage`, `s3`, `remote`, `retry` | where its files are |
@@ -21,6 +21,7 @@ mod repository;
 mod restore;
 mod retry;
 mod s3;
+mod source;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;

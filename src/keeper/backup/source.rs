@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rustic_core::{LocalSource, ReadSource, ReadSourceEntry, RusticResult};
 
 use super::checksum::Checksum;
+use super::error::Cause;
 use super::storage::Backend;
 use crate::tree::manifest::Reader;
 use crate::tree::{BLOCK_BYTES, Block, Kind, TreePath};
@@ -47,7 +48,10 @@ impl Readings {
     pub(super) fn first_mismatch(&self, mut manifest: Reader) -> io::Result<Option<TreePath>> {
         let readings = self.0.lock();
         while let Some((entry, _)) = manifest.entry_if(|_| true)? {
-            let Some(found) = readings.get(&entry.path.key()).filter(|_| matches!(entry.kind, Kind::File { .. })) else {
+            let Some(found) = readings
+                .get(&entry.path.key())
+                .filter(|_| matches!(entry.kind, Kind::File { .. }))
+            else {
                 continue;
             };
             let mut expected = Checksum::default();
@@ -74,8 +78,11 @@ impl ReadSource for Source {
         let (root, name) = (self.root.clone(), self.name.clone());
         let (backend, readings) = (Arc::clone(&self.backend), self.readings.clone());
         let convert = move |entry: RusticResult<ReadSourceEntry<_>>| {
-            let failed = |why: String| backend.fail(format!("cannot read the stage: {why}"));
-            let ReadSourceEntry { path, mut node, .. } = entry.map_err(|it| failed(it.display_log()))?;
+            let failed = |why: String| {
+                backend.fail_as(Cause::Stage, format!("cannot read the stage: {why}"))
+            };
+            let ReadSourceEntry { path, mut node, .. } =
+                entry.map_err(|it| failed(it.display_log()))?;
             let Ok(relative) = path.strip_prefix(&root) else {
                 return Ok(None);
             };
@@ -83,17 +90,24 @@ impl ReadSource for Source {
                 node.name = name.to_string_lossy().into_owned();
             }
             let file = node.is_file().then(|| File::open(&path)).transpose();
-            let open = file.map_err(|it| failed(it.to_string()))?.map(|file| SourceFile {
-                file,
-                path: tree_path(relative),
-                backend: Arc::clone(&backend),
-                readings: readings.clone(),
-                checksum: Checksum::default(),
-                block: (0, Vec::new()),
-            });
+            let open = file
+                .map_err(|it| failed(it.to_string()))?
+                .map(|file| SourceFile {
+                    file,
+                    path: tree_path(relative),
+                    backend: Arc::clone(&backend),
+                    readings: readings.clone(),
+                    checksum: Checksum::default(),
+                    block: (0, Vec::new()),
+                });
             Ok(Some(ReadSourceEntry { path, node, open }))
         };
-        Box::new(self.files.entries().map(convert).filter_map(Result::transpose))
+        Box::new(
+            self.files
+                .entries()
+                .map(convert)
+                .filter_map(Result::transpose),
+        )
     }
 }
 
@@ -104,8 +118,15 @@ fn tree_path(relative: &Path) -> TreePath {
 
 impl Read for SourceFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.backend.failure().map_or(Ok(()), |it| Err(io::Error::other(it)))?;
-        let failed = |error: &io::Error| drop(self.backend.fail(format!("cannot read the staged {}: {error}", self.path)));
+        self.backend
+            .failure()
+            .map_or(Ok(()), |it| Err(io::Error::other(it)))?;
+        let failed = |error: &io::Error| {
+            drop(self.backend.fail_as(
+                Cause::Stage,
+                format!("cannot read the staged {}: {error}", self.path),
+            ))
+        };
         let length = self.file.read(buffer).inspect_err(failed)?;
         let mut rest = &buffer[..length];
         while !rest.is_empty() {
@@ -118,7 +139,10 @@ impl Read for SourceFile {
         }
         if length == 0 && !buffer.is_empty() {
             self.end_block()?;
-            self.readings.0.lock().insert(self.path.key(), self.checksum);
+            self.readings
+                .0
+                .lock()
+                .insert(self.path.key(), self.checksum);
         }
         Ok(length)
     }

@@ -165,7 +165,7 @@ impl Backend {
         self.fail_as(Cause::Other, text)
     }
 
-    fn fail_as(&self, cause: Cause, text: String) -> Box<RusticError> {
+    pub(super) fn fail_as(&self, cause: Cause, text: String) -> Box<RusticError> {
         let first = self.failure.get_or_init(|| Failure { cause, text });
         RusticError::new(ErrorKind::Backend, &first.text)
     }

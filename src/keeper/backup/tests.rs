@@ -303,6 +303,21 @@ fn lost_or_damaged_data_is_uploaded_again() {
 }
 
 #[test]
+fn a_damaged_stage_is_not_backed_up() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
+    setup.fixture.capture();
+    // The next pass compares the volume with the manifest, not with the stage.
+    fs::write(setup.fixture.stage.tree().join("file"), "damaged").unwrap();
+    let error = setup.back_up(usize::MAX).unwrap_err();
+    assert!(
+        matches!(&error, Error::DamagedStage(path) if path == "/file"),
+        "{error}"
+    );
+    assert!(setup.list().is_empty() && !setup.fixture.stage.manifest().exists());
+}
+
+#[test]
 fn no_snapshot_expires_while_one_lacks_data() {
     let mut setup = Setup::new();
     let (file, packs) = (

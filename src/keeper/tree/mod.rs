@@ -75,6 +75,11 @@ impl TreePath {
         }
     }
 
+    /// Returns a hash that stands for it.
+    pub(crate) fn key(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.0)
+    }
+
     fn names(&self) -> impl Iterator<Item = &[u8]> {
         let names = self.0.split(|byte| *byte == 0);
         names.filter(|_| !self.0.is_empty())

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use fiemap::{Fiemap, FiemapFlags};
 use rustix::fs::Stat;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::TreePath;
 use super::manifest::Stamp;
@@ -105,7 +104,7 @@ impl Recheck {
 
     pub(super) fn selects(self, path: &TreePath) -> bool {
         let ((previous, now), period) = (self.span, self.period.max(1));
-        let offset = xxh3_64(&path.0) % period;
+        let offset = path.key() % period;
         (previous + offset) / period < (now + offset) / period
     }
 }
