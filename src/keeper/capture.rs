@@ -80,8 +80,16 @@ fn pass(host: &Host, stages: &mut Stages, is_paused: bool) -> Result<Progress> {
         false => host.trust(stages.keys())?,
     };
     let (moment, mut changes, mut flushing) = (clock::monotonic(), 0, Duration::ZERO);
-    for stage in stages.values_mut() {
+    for (volume, stage) in stages {
         let findings = stage.update(is_paused, &trust)?;
+        if let Some((path, why)) = stage
+            .unreadable
+            .first_key_value()
+            .filter(|_| !stage.may_be_partial)
+        {
+            let [volume, path, why] = [volume.clone(), path.to_string(), why.clone()];
+            return Err(Error::Unreadable { volume, path, why });
+        }
         changes += findings.changes;
         flushing += findings.flushing;
     }

@@ -32,6 +32,12 @@ pub(crate) enum Error {
          accept the new content with `flotilla volume backup {0} --force`"
     )]
     ReplacedDirectory(String),
+    #[error("{path} in volume {volume} cannot be read: {why}")]
+    Unreadable {
+        volume: String,
+        path: String,
+        why: String,
+    },
     #[error("the volume was replaced during the copy")]
     ReplacedDuringCopy,
 

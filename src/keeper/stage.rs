@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::host::clock;
 use crate::tree::manifest::{Digest, Reader, Writer};
-use crate::tree::scan::{self, Findings, Pass};
+use crate::tree::scan::{self, Findings, Pass, Unreadable};
 use crate::tree::trust::{Recheck, Trust};
 use crate::tree::{IdMap, Space, Tree, TreeWriter, remove_all};
 
@@ -34,6 +34,10 @@ pub(crate) struct Stage {
     pub(crate) allowance: u64,
     /// The next pass reads again a share of the files that covers all of them in this period. With zero, it reads all.
     pub(crate) recheck_period: Option<Duration>,
+    /// The entries that it lacks. They are tried again once the stage is opened again.
+    pub(crate) unreadable: Unreadable,
+    /// A capture succeeds without them.
+    pub(crate) may_be_partial: bool,
     findings: Findings,
 }
 
@@ -54,6 +58,8 @@ impl Stage {
         Ok(Self {
             can_clone: has_reflinks(&directory)?,
             allowance: 0,
+            unreadable: Unreadable::new(),
+            may_be_partial: false,
             recheck_period: None,
             directory,
             source,
@@ -74,9 +80,8 @@ impl Stage {
         });
         fs::remove_file(self.directory.join(MARKER))?;
         let result = self
-            .pass(is_paused, trust, recheck.unwrap_or_default())
+            .complete_pass(is_paused, trust, recheck.unwrap_or_default())
             .and_then(|findings| {
-                self.replace_manifest()?;
                 if recheck.is_some() {
                     // ext4 flushes a file that is truncated and written again.
                     remove_all(&self.file(RECHECKED))?;
@@ -122,7 +127,29 @@ impl Stage {
         self.directory.join(name)
     }
 
-    fn pass(&self, is_paused: bool, trust: &Trust, recheck: Recheck) -> io::Result<Findings> {
+    /// Repeats a pass until it leaves no part of an unreadable entry.
+    fn complete_pass(
+        &mut self,
+        is_paused: bool,
+        trust: &Trust,
+        mut recheck: Recheck,
+    ) -> io::Result<Findings> {
+        let mut changes = 0;
+        loop {
+            let known = self.unreadable.len();
+            let findings = self.pass(is_paused, trust, std::mem::take(&mut recheck))?;
+            self.replace_manifest()?;
+            changes += findings.changes;
+            if self.unreadable.len() == known {
+                return Ok(Findings {
+                    changes,
+                    ..findings
+                });
+            }
+        }
+    }
+
+    fn pass(&mut self, is_paused: bool, trust: &Trust, recheck: Recheck) -> io::Result<Findings> {
         let (old, new) = self.manifests()?;
         let pass = Pass {
             old,
@@ -136,7 +163,7 @@ impl Stage {
             trust: trust.clone(),
             recheck,
         };
-        pass.run(&Tree::open(&self.source)?)
+        pass.run(&Tree::open(&self.source)?, &mut self.unreadable)
     }
 
     fn manifests(&self) -> io::Result<(Reader, Writer)> {

@@ -282,7 +282,13 @@ impl Protector {
         self.volumes
             .add_volume(spec, Some(target.node), caller)
             .await?;
-        Ok(describe(snapshot))
+        match snapshot.warnings.first() {
+            Some(why) => Err(Error::Conflict(format!(
+                "volume {} was restored, but {why}",
+                target.name
+            ))),
+            None => Ok(describe(snapshot)),
+        }
     }
 }
 

@@ -28,6 +28,8 @@ use crate::tree::manifest::Reader;
 /// The directory and file of the cluster's state in snapshots.
 const STATE_PATH: &str = "/cluster";
 const STATE_FILE: &str = "state";
+/// The most unreadable files that a message names.
+const NAMED_FILES: usize = 5;
 
 /// A captured volume.
 #[derive(Serialize, Deserialize)]
@@ -37,6 +39,8 @@ pub(super) struct Staged {
     /// When the volume had this content, since 1970.
     time: Duration,
     directory: Directory,
+    /// See [`Description::omitted`].
+    omitted: Option<String>,
 }
 
 /// A node, and the identity of a volume's directory on it.
@@ -44,7 +48,15 @@ pub(super) type Directory = (String, String);
 
 impl Staged {
     pub(super) fn of(stage: &Stage, time: Duration, directory: Directory) -> Self {
+        let named = stage
+            .unreadable
+            .iter()
+            .take(NAMED_FILES)
+            .map(|(path, why)| format!("{path} ({why})"));
+        let more = stage.unreadable.len().saturating_sub(NAMED_FILES);
+        let all = Vec::from_iter(named.chain((more > 0).then(|| format!("{more} more"))));
         Self {
+            omitted: (!all.is_empty()).then(|| all.join(", ")),
             tree: stage.tree(),
             manifest: stage.manifest(),
             time,
@@ -65,6 +77,8 @@ pub(super) struct Description {
     /// The repository was checked for lost data first. Version 0.3.0 did not do that.
     #[serde(default)]
     is_inspected: bool,
+    /// Describes the files that are left out, because they could not be read.
+    pub(super) omitted: Option<String>,
 }
 
 impl Description {
@@ -180,6 +194,7 @@ fn save_volume(
     let needs_trial = is_parent_lost || !(earlier.is_empty() || last.is_inspected);
     let description = Description {
         is_inspected: true,
+        omitted: staged.omitted.clone(),
         directory: Some(staged.directory.clone()),
         replacements: last.replacements.saturating_add(is_replaced.into()),
         checksum: Some(checksum.text()),

@@ -50,6 +50,14 @@ pub(super) enum Error {
     AmbiguousId(String),
     #[error("several volumes were backed up as {volume}, so name a snapshot: their latest ones are {}", latest.join(", "))]
     SeveralVolumes { volume: String, latest: Vec<String> },
+    #[error(
+        "the latest snapshot, {latest}, lacks {omitted}, so name a snapshot: the latest one with all files is {whole}"
+    )]
+    Partial {
+        latest: String,
+        omitted: String,
+        whole: String,
+    },
     #[error("the cluster's state did not arrive")]
     NoState,
 }

@@ -130,10 +130,9 @@ fn stage(
         if volume.is_replaced {
             return Err(Error::ReplacedDirectory(name.clone()));
         }
-        stages.insert(
-            name.clone(),
-            host.stage(STAGES, name, &volume, source.check_interval)?,
-        );
+        let mut stage = host.stage(STAGES, name, &volume, source.check_interval)?;
+        stage.may_be_partial = true;
+        stages.insert(name.clone(), stage);
         identities.push(volume.identity);
     }
     let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));

@@ -193,6 +193,13 @@ impl<S: rustic_core::Open> Repository<S> {
         retention: Retention,
     ) -> Result<()> {
         let own = self.own_snapshots(path, created_millis)?;
+        // The older snapshots may be the only ones with some files.
+        if own
+            .last()
+            .is_some_and(|it| Description::of(it).omitted.is_some())
+        {
+            return Ok(());
+        }
         let mut keep = KeepOptions::default();
         keep.keep_last = Some(retention.last.max(1).into());
         keep.keep_hourly = Some(retention.hourly.into());
@@ -258,14 +265,16 @@ pub(super) fn damaged(why: &str) -> Error {
 }
 
 pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
-    let summary = snapshot.summary.as_ref();
+    let (summary, omitted) = (snapshot.summary.as_ref(), Description::of(snapshot).omitted);
     Snapshot {
         id: snapshot.id.to_hex().to_string(),
         volume: volume.to_owned(),
         time_millis: snapshot.time.timestamp().as_millisecond(),
         bytes: summary.map_or(0, |it| it.total_bytes_processed),
         added_bytes: summary.map_or(0, |it| it.data_added_packed),
-        warnings: Vec::new(),
+        warnings: Vec::from_iter(
+            omitted.map(|it| format!("its snapshot lacks files that could not be read: {it}")),
+        ),
         needs_trial: false,
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn restore(
     all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
     if wanted.is_none() {
         check_one_origin(volume, &all)?;
+        check_latest_is_whole(&all)?;
     }
     let (volume_name, id) = (volume.to_owned(), wanted.map(str::to_owned));
     let snapshot = match (all.pop(), id) {
@@ -58,11 +59,7 @@ pub(super) fn restore(
 fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> Result<()> {
     let mut seen = BTreeSet::new();
     let latest = snapshots.iter().rev().filter(|it| seen.insert(origin(it)));
-    let text = |it: &SnapshotFile| {
-        let (id, time) = (it.id.to_hex(), it.time.timestamp());
-        format!("{:.8} ({time:.0})", id.as_str())
-    };
-    let latest: Vec<_> = latest.take(LISTED_ORIGINS).map(text).collect();
+    let latest: Vec<_> = latest.take(LISTED_ORIGINS).map(id_and_time).collect();
     match latest.len() {
         0 | 1 => Ok(()),
         _ => Err(Error::SeveralVolumes {
@@ -70,6 +67,29 @@ fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> Result<()> {
             latest,
         }),
     }
+}
+
+/// Fails if the latest snapshot lacks files. The operator must choose between it and an older one.
+fn check_latest_is_whole(snapshots: &[SnapshotFile]) -> Result<()> {
+    let Some((latest, omitted)) = snapshots
+        .last()
+        .and_then(|it| Some((it, Description::of(it).omitted?)))
+    else {
+        return Ok(());
+    };
+    let whole = snapshots
+        .iter()
+        .rfind(|it| Description::of(it).omitted.is_none());
+    Err(Error::Partial {
+        latest: id_and_time(latest),
+        omitted,
+        whole: whole.map_or_else(|| "none".to_owned(), id_and_time),
+    })
+}
+
+fn id_and_time(snapshot: &SnapshotFile) -> String {
+    let (id, time) = (snapshot.id.to_hex(), snapshot.time.timestamp());
+    format!("{:.8} ({time:.0})", id.as_str())
 }
 
 /// Reads this cluster's latest snapshot of a volume. If it is damaged, the next backup uploads the data again.

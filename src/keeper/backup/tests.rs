@@ -303,6 +303,36 @@ fn lost_or_damaged_data_is_uploaded_again() {
 }
 
 #[test]
+fn an_unreadable_file_is_named_and_costs_no_other() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
+    let whole = setup.back_up(usize::MAX).unwrap().remove(0).id;
+    // Root can read any file, but a pass does not follow directories to any depth.
+    fs::create_dir_all(setup.fixture.volume.join("d/".repeat(501))).unwrap();
+    let mut latest = None;
+    for _ in 0..2 {
+        latest = setup.back_up(usize::MAX).unwrap().pop();
+    }
+    let latest = latest.unwrap();
+    assert!(
+        latest
+            .warnings
+            .concat()
+            .contains("/d/d (directories are nested"),
+        "{latest:?}"
+    );
+    assert_eq!(setup.list().len(), 3);
+    let target = tempfile::tempdir().unwrap();
+    let restore = |id| restore(setup.open(0), "data", id, (target.path(), IdMap::default()));
+    assert!(restore(None).unwrap_err().to_string().contains(&whole[..8]));
+    restore(Some(&latest.id)).unwrap();
+    assert_eq!(
+        fs::read_to_string(target.path().join("file")).unwrap(),
+        "content"
+    );
+}
+
+#[test]
 fn a_damaged_stage_is_not_backed_up() {
     let mut setup = Setup::new();
     fs::write(setup.fixture.volume.join("file"), "content").unwrap();

@@ -25,10 +25,15 @@ use crate::host::clock;
 
 /// Each level holds a file descriptor.
 const MAX_DEPTH: usize = 500;
+/// More unreadable files than this show that the whole disk fails.
+const MAX_UNREADABLE: usize = 100;
 /// The magic number of tmpfs, which never flushes pages, and so misses writes through memory maps.
 const TMPFS: fs::FsWord = 0x0102_1994;
 /// The space that is accounted for a new entry.
 pub(super) const ENTRY_BYTES: u64 = 4096;
+
+/// The entries that cannot be read, with the reasons.
+pub(crate) type Unreadable = BTreeMap<TreePath, String>;
 
 /// The input and output of a pass.
 pub(crate) struct Pass {
@@ -62,8 +67,9 @@ pub(crate) struct Findings {
     pub(crate) digest: Digest,
 }
 
-struct Scan {
+struct Scan<'a> {
     pass: Pass,
+    unreadable: &'a mut Unreadable,
     findings: Findings,
     is_in_memory: bool,
     /// The first path of each file with several names, by device and inode.
@@ -72,9 +78,11 @@ struct Scan {
 }
 
 impl Pass {
-    pub(crate) fn run(self, volume: &Tree) -> io::Result<Findings> {
+    /// Leaves the `unreadable` entries out. If it finds more, the copy has parts of them, and the pass must be repeated.
+    pub(crate) fn run(self, volume: &Tree, unreadable: &mut Unreadable) -> io::Result<Findings> {
         let mut scan = Scan {
             pass: self,
+            unreadable,
             findings: Findings::default(),
             is_in_memory: fs::fstatfs(volume.root())?.f_type == TMPFS,
             links: BTreeMap::new(),
@@ -88,7 +96,7 @@ impl Pass {
     }
 }
 
-impl Scan {
+impl Scan<'_> {
     fn visit(
         &mut self,
         at: BorrowedFd<'_>,
@@ -97,6 +105,9 @@ impl Scan {
         depth: usize,
     ) -> io::Result<()> {
         self.remove_while(|old| *old < path)?;
+        if self.unreadable.contains_key(&path) {
+            return Ok(());
+        }
         let with_path = |error: io::Error| match error.kind() {
             io::ErrorKind::StorageFull => error,
             kind => io::Error::new(kind, format!("{path}: {error}")),
@@ -104,15 +115,34 @@ impl Scan {
         let Some(directory) = self.update(at, name, &path).map_err(with_path)? else {
             return Ok(());
         };
-        if depth == MAX_DEPTH {
-            let why = format!("directories are nested more than {MAX_DEPTH} deep");
-            return Err(io::Error::other(why));
-        }
-        for name in names(directory.as_fd()).map_err(with_path)? {
+        let too_deep =
+            || io::Error::other(format!("directories are nested more than {MAX_DEPTH} deep"));
+        let listed = match depth < MAX_DEPTH {
+            true => names(directory.as_fd()),
+            false => Err(too_deep()),
+        };
+        for name in self
+            .readable(&path, listed)
+            .map_err(with_path)?
+            .unwrap_or_default()
+        {
             let name = name.to_bytes();
             self.visit(directory.as_fd(), name, path.join(name), depth + 1)?;
         }
         Ok(())
+    }
+
+    /// Notes a failure to read an entry. Fails if that is the whole volume, or if too many have failed.
+    fn readable<T>(&mut self, path: &TreePath, result: io::Result<T>) -> io::Result<Option<T>> {
+        match result {
+            Err(error)
+                if *path != TreePath::default() && self.unreadable.len() < MAX_UNREADABLE =>
+            {
+                self.unreadable.insert(path.clone(), error.to_string());
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
     }
 
     fn remove_while(&mut self, is_gone: impl Fn(&TreePath) -> bool) -> io::Result<()> {
@@ -131,7 +161,8 @@ impl Scan {
         path: &TreePath,
     ) -> io::Result<Option<File>> {
         let now = clock::wall();
-        let Some((stat, kind)) = self.examine(at, name, path)? else {
+        let examined = self.examine(at, name, path);
+        let Some((stat, kind)) = self.readable(path, examined)?.flatten() else {
             self.findings.changes += 1;
             return Ok(None);
         };
@@ -145,13 +176,25 @@ impl Scan {
             Kind::File { .. } => same.is_none(),
             _ => false,
         };
-        let file = match needs_file.then(|| reopen(at, name, &stat)).transpose()? {
-            Some(None) => {
+        let (ids, needs_attributes) = (
+            self.pass.ids,
+            same.is_none() && !matches!(kind, Kind::HardLink(_)),
+        );
+        let opened = needs_file
+            .then(|| reopen(at, name, &stat))
+            .transpose()
+            .and_then(|file| {
+                let descriptor = file.as_ref().and_then(Option::as_ref).map(File::as_fd);
+                let attributes = needs_attributes.then(|| Attributes::read(&stat, descriptor, ids));
+                Ok((attributes.transpose()?.unwrap_or_default(), file))
+            });
+        let (attributes, file) = match self.readable(path, opened)? {
+            None | Some((_, Some(None))) => {
                 self.findings.changes += 1;
                 self.links.retain(|_, first| first != path);
                 return self.pass.copy.remove(path).map(|()| None);
             }
-            opened => opened.flatten(),
+            Some((attributes, file)) => (attributes, file.flatten()),
         };
         let is_directory = kind == Kind::Directory;
         if let Some((entry, source)) = same {
@@ -160,10 +203,6 @@ impl Scan {
             self.pass.new.copy_blocks(&mut self.pass.old, u64::MAX)?;
         } else {
             self.findings.changes += 1;
-            let attributes = match kind {
-                Kind::HardLink(_) => Attributes::default(),
-                _ => Attributes::read(&stat, file.as_ref().map(File::as_fd), self.pass.ids)?,
-            };
             let entry = Entry {
                 path: path.clone(),
                 kind,
@@ -244,13 +283,13 @@ impl Scan {
         pass.new.entry(entry, source)?;
         match source.is_unhashed {
             true => Ok(()),
-            false => self.copy_blocks(file, size),
+            false => self.copy_blocks(&entry.path, file, size),
         }
     }
 
-    fn copy_blocks(&mut self, file: &File, size: u64) -> io::Result<()> {
+    fn copy_blocks(&mut self, path: &TreePath, file: &File, size: u64) -> io::Result<()> {
         let pass = &mut self.pass;
-        read_blocks(file, size, &mut self.buffer, |block, data| {
+        let read = read_blocks(file, size, &mut self.buffer, |block, data| {
             while let Some(old) = pass.old.block_if(|index| index < block.index)? {
                 pass.copy.punch(old.index)?;
             }
@@ -266,7 +305,7 @@ impl Scan {
         while let Some(old) = pass.old.block_if(|_| true)? {
             pass.copy.punch(old.index)?;
         }
-        Ok(())
+        self.readable(path, read).map(drop)
     }
 }
 
@@ -279,7 +318,7 @@ pub(crate) fn hash_clones(mut old: Reader, mut new: Writer, mut copy: Tree) -> i
         match entry.kind {
             Kind::File { size } if is_unhashed => {
                 let file = copy.read(&entry.path)?;
-                read_blocks(&file, size, &mut buffer, |block, _| new.block(block))?;
+                read_blocks(&file, size, &mut buffer, |block, _| new.block(block))??;
             }
             _ => new.copy_blocks(&mut old, u64::MAX)?,
         }
@@ -287,19 +326,21 @@ pub(crate) fn hash_clones(mut old: Reader, mut new: Writer, mut copy: Tree) -> i
     new.finish()
 }
 
-/// Calls `each` with the blocks of a file that are not all zeros. Holes are not read.
+/// Calls `each` with the blocks of a file that are not all zeros. Holes are not read. The inner error is that of
+/// reading.
 fn read_blocks(
     file: &File,
     size: u64,
     buffer: &mut [u8],
     mut each: impl FnMut(Block, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
+) -> io::Result<io::Result<()>> {
     let (mut index, mut hole) = (0, 0);
     while offset_of(index) < size {
         if offset_of(index) >= hole {
             let start = match fs::seek(file, SeekFrom::Data(offset_of(index))) {
                 Err(Errno::NXIO) => break,
-                start => start?,
+                Err(error) => return Ok(Err(error.into())),
+                Ok(start) => start,
             };
             index = start / BLOCK_BYTES as u64;
             hole = fs::seek(file, SeekFrom::Hole(start)).unwrap_or(size);
@@ -308,14 +349,15 @@ fn read_blocks(
         match file.read_exact_at(data, offset_of(index)) {
             // It has just been truncated, which the next pass sees.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
-            read => read?,
+            Err(error) => return Ok(Err(error)),
+            Ok(()) => {}
         }
         if let Some(block) = Block::of(index, data) {
             each(block, data)?;
         }
         index += 1;
     }
-    Ok(())
+    Ok(Ok(()))
 }
 
 /// Opens the entry that `stat` describes. Returns `None` if its name now refers to another one.
