@@ -43,18 +43,19 @@ pub(crate) struct Capture {
 
 /// Captures volumes. If their options differ, a stop wins over a pause, and the smallest budget applies. The time for
 /// which the writers are held is added to `held`, also after a failure.
-pub(crate) fn capture(
+pub(crate) fn capture<'a>(
     context: &Context,
     stages: &mut Stages,
-    options: &BTreeMap<&str, &Consistency>,
+    options: impl IntoIterator<Item = &'a Consistency>,
     held: &mut Duration,
 ) -> Result<Capture> {
     let (host, mut budget, mut stops) = (&context.host, None::<Duration>, false);
-    for (volume, consistency) in options {
+    for consistency in options {
         match consistency {
             Consistency::Pause(own) => budget = Some(budget.map_or(*own, |it| it.min(*own))),
             Consistency::Stop => stops = true,
-            Consistency::Hook(command) => run_hook(host, volume, command)?,
+            // It has run already.
+            Consistency::Hook(_) => {}
         }
     }
     let capture = match (stops, budget) {
@@ -242,12 +243,4 @@ fn frozen_pass(
         },
         ..progress.capture
     })
-}
-
-fn run_hook(host: &Host, volume: &str, command: &str) -> Result<()> {
-    let writers = host.writers([volume])?;
-    // The oldest one is the database rather than a one-off job.
-    let writer = writers.iter().min_by_key(|it| it.created);
-    host.engine
-        .exec(writer.ok_or(Error::NoHookContainer)?, command)
 }

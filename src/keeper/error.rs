@@ -58,6 +58,8 @@ pub(crate) enum Error {
     WritersChanged,
     #[error("the hook cannot run: no container has the volume open")]
     NoHookContainer,
+    #[error("the hook in container {0} did not end within an hour, and was killed")]
+    HookTimeout(String),
     #[error("the hook exited with {code} in container {container}: {}", output.escape_debug())]
     HookFailed {
         code: serde_json::Value,

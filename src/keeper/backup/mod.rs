@@ -34,7 +34,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_keeper_decisions::jobs;
-use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Source};
+use flotilla_switch_protocol::keeper::{Consistency, INBOX, Job, Location, Outcome, Peer, Source};
 
 use self::archive::Staged;
 use self::worker::Order;
@@ -42,7 +42,7 @@ pub use self::worker::run_worker;
 use crate::capture::{Stages, capture};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::host::{clock, files, own_file};
+use crate::host::{clock, files, hook, own_file};
 use crate::replica::store::TREE;
 use crate::tree::remove_all;
 
@@ -79,16 +79,25 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
         staged: BTreeMap::new(),
         target: None,
     };
-    let is_urgent = matches!(
-        job,
-        Job::Connect(..) | Job::Open(..) | Job::List(..) | Job::Restore(..)
-    );
-    let _turn = (!is_urgent).then(|| context.stages.take([BACKGROUND.to_owned()]));
+    let take_turn = || context.stages.take([BACKGROUND.to_owned()]);
     match job {
-        Job::Backup(_, sources) => {
+        Job::Backup(repository, sources) => {
             let _claim = context
                 .stages
                 .take(sources.keys().map(|it| format!("{STAGES}/{it}")));
+            // There is no use in holding the writers for a repository that cannot be opened.
+            order.job = Job::Probe(repository.clone());
+            work(context, id, &order)?;
+            order.job = job.clone();
+            // A hook may hang, so it runs while other volumes can take their turns.
+            for (volume, source) in sources {
+                if let Consistency::Hook(command) = &source.consistency {
+                    hook::run(&context.host, volume, command, || {
+                        check_wanted(context, id).is_ok()
+                    })?;
+                }
+            }
+            let _turn = take_turn();
             check_wanted(context, id)?;
             order.staged = stage(context, sources)?;
             work(context, id, &order)
@@ -108,10 +117,15 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
             Ok(outcome)
         }
         Job::SaveState(..) => {
+            let _turn = take_turn();
             let outcome = work(context, id, &order);
             // It contains the cluster's key.
             remove_all(&own_file(INBOX))?;
             outcome
+        }
+        Job::Verify(..) | Job::Prune(_) | Job::PruneInPlace(_) => {
+            let _turn = take_turn();
+            work(context, id, &order)
         }
         _ => work(context, id, &order),
     }
@@ -135,13 +149,8 @@ fn stage(
         stages.insert(name.clone(), stage);
         identities.push(volume.identity);
     }
-    let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));
-    let captured = capture(
-        context,
-        &mut stages,
-        &options.collect(),
-        &mut Duration::default(),
-    )?;
+    let options = sources.values().map(|it| &it.consistency);
+    let captured = capture(context, &mut stages, options, &mut Duration::default())?;
     let time = clock::wall().saturating_sub(clock::since(captured.moment));
     let staged = stages
         .into_iter()

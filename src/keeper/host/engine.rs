@@ -1,7 +1,7 @@
 //! The few requests that the keeper sends to its node's engine.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,10 +13,8 @@ use crate::error::{self, Result};
 
 const SOCKET: &str = "/var/run/docker.sock";
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a stop, and for a hook without output.
+/// Timeout for a stop.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How much of a failed hook's output is reported.
-const OUTPUT_BYTES: usize = 500;
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The node's engine.
@@ -130,28 +128,6 @@ impl Engine {
         }
     }
 
-    /// Runs a shell command in a container. Fails unless it exits with 0.
-    pub(crate) fn exec(&self, container: &Writer, command: &str) -> Result<()> {
-        let body = json!({"Cmd": ["sh", "-c", command], "AttachStdout": true, "AttachStderr": true, "Tty": true});
-        let target = format!("/containers/{}/exec", container.id);
-        let created = self.json("POST", &target, Some(body))?;
-        let id = created["Id"].as_str().unwrap_or_default();
-        let body = Some(json!({"Tty": true}));
-        let mut stream = self.send("POST", &format!("/exec/{id}/start"), body, LONG_TIMEOUT)?;
-        let mut output = Vec::new();
-        while (&mut stream).take(1 << 16).read_to_end(&mut output)? > 0 {
-            output.drain(..output.len().saturating_sub(OUTPUT_BYTES));
-        }
-        match &self.json("GET", &format!("/exec/{id}/json"), None)?["ExitCode"] {
-            code if *code == 0 => Ok(()),
-            code => Err(error::Error::HookFailed {
-                code: code.clone(),
-                container: container.name.clone(),
-                output: String::from_utf8_lossy(&output).trim().to_owned(),
-            }),
-        }
-    }
-
     /// Returns the details of a container, unless it is gone.
     pub(super) fn inspect(&self, id: &str) -> Result<Option<Value>, Error> {
         optional(self.json("GET", &format!("/containers/{id}/json"), None))
@@ -173,13 +149,18 @@ impl Engine {
         }))
     }
 
-    fn json(&self, method: &str, target: &str, body: Option<Value>) -> Result<Value, Error> {
+    pub(super) fn json(
+        &self,
+        method: &str,
+        target: &str,
+        body: Option<Value>,
+    ) -> Result<Value, Error> {
         let response = self.send(method, target, body, TIMEOUT)?;
         Ok(serde_json::from_reader(response)?)
     }
 
     /// Returns the body of a successful response. With HTTP/1.0, it ends with the connection.
-    fn send(
+    pub(super) fn send(
         &self,
         method: &str,
         target: &str,

@@ -5,6 +5,7 @@ mod direct_io;
 pub(crate) mod engine;
 pub(crate) mod files;
 pub(crate) mod freezer;
+pub(crate) mod hook;
 pub(crate) mod probes;
 pub(crate) mod stops;
 mod volumes;

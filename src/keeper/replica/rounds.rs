@@ -142,8 +142,8 @@ fn capture_group(context: &Context, group: &Group, held: &mut Duration) -> Resul
             identity: volume.identity,
         });
     }
-    let options = group.iter().map(|(name, it)| (&**name, &it.consistency));
-    let capture = capture(context, &mut stages, &options.collect(), held)?;
+    let options = group.values().map(|it| &it.consistency);
+    let capture = capture(context, &mut stages, options, held)?;
     // A volume that was removed during the copy would look like one whose files were deleted.
     for offer in &offers {
         if host.volume(&offer.volume)?.identity != offer.identity {

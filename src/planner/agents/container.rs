@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 use crate::overlay::ENTRYPOINT;
 use crate::sockets::host_directory;
 
-/// What a keeper needs to read and write files of any owner, with their attributes, and to see which files the
-/// processes of containers have open.
+/// What a keeper needs to read and write files of any owner, with their attributes, to see which files the
+/// processes of containers have open, and to end a hook.
 const KEEPER_CAPABILITIES: &[&str] = &[
     "CHOWN",
     "DAC_OVERRIDE",
     "FOWNER",
     "FSETID",
+    "KILL",
     "MKNOD",
     "SETFCAP",
     "SYS_ADMIN",

@@ -226,6 +226,8 @@ pub enum Job {
     Open(Location, Secret, Creation),
     /// The same from a leader of version 0.3.0. Results in [`Outcome::Key`].
     Connect(Location, Secret),
+    /// Only opens a repository. A keeper does that before a backup.
+    Probe(Repository),
     /// Backs up volumes, which share a pause. Results in [`Outcome::Snapshots`].
     Backup(Repository, BTreeMap<String, Source>),
     /// Backs up the cluster's state, which is in the files with this prefix in [`INBOX`].
@@ -259,6 +261,7 @@ impl Job {
             | Self::List(repository, _)
             | Self::Restore(repository, ..)
             | Self::Verify(repository, _)
+            | Self::Probe(repository)
             | Self::Prune(repository)
             | Self::PruneInPlace(repository) => Some(&repository.location),
             Self::Flush(_) | Self::Scrub(_) | Self::Install(_) => None,
