@@ -98,6 +98,7 @@ impl Agent for Keeper {
             key: self.key,
             problem,
             holds_writers: rounds.is_any_running() || context.host.stops.has_any(),
+            has_interrupted_restores: backup::resumption::has_any(),
             unconfirmed_boot: (context.host.stops.needs_leader()).then(|| clock::boot().to_owned()),
             primaries: rounds.status(&configuration, (&leases, &fenced), clock::monotonic()),
             copies: store.map_or_else(Default::default, |store| {
@@ -181,6 +182,7 @@ fn delete_leftovers(context: &Context) -> Result<()> {
             }
         }
     }
+    backup::resumption::expire()?;
     store.complete_commits()
 }
 

@@ -153,6 +153,7 @@ impl Keepers {
             key: PublicKey([0; 32]),
             problem: None,
             holds_writers: false,
+            has_interrupted_restores: false,
             unconfirmed_boot: None,
             primaries: BTreeMap::from_iter(primary.map(|_| (VOLUME.to_owned(), lease))),
             copies: BTreeMap::from_iter(has_copy.then(|| (VOLUME.to_owned(), copy))),

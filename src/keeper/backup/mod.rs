@@ -9,6 +9,7 @@
 //! | `repository` | opening it, and listing and deleting snapshots |
 //! | `archive`, `source`, `restore` | writing and reading snapshots |
 //! | `checksum` | what a snapshot must contain |
+//! | `resumption` | interrupted restores |
 //! | `integrity` | lost and damaged packs |
 //! | `storage`, `s3`, `remote`, `retry` | where its files are |
 
@@ -19,6 +20,7 @@ mod integrity;
 pub(crate) mod remote;
 mod repository;
 mod restore;
+pub(crate) mod resumption;
 mod retry;
 mod s3;
 mod source;
@@ -43,7 +45,6 @@ use crate::capture::{Stages, capture};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::host::{clock, files, hook, own_file};
-use crate::replica::store::TREE;
 use crate::tree::remove_all;
 
 /// The subcommand that runs a worker.
@@ -102,16 +103,21 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
             order.staged = stage(context, sources)?;
             work(context, id, &order)
         }
-        Job::Restore(..) => {
+        Job::Restore(_, volume, _) => {
             let _claim = context.stages.take([format!("{RESTORED}/{id}")]);
             let directory = context.host.beside_volumes(RESTORED)?.join(id);
             if let Ok(Some(outcome)) = files::load(&directory.join(COMPLETE)) {
                 return Ok(outcome);
             }
-            remove_all(&directory)?;
-            fs::create_dir_all(directory.join(TREE))?;
-            order.target = Some((directory.join(TREE), context.host.ids()?));
-            let outcome = work(context, id, &order)?;
+            resumption::take(&context.host, volume, &directory)?;
+            fs::create_dir_all(&directory)?;
+            order.target = Some((directory.clone(), context.host.ids()?));
+            let outcome = work(context, id, &order).inspect_err(|_| {
+                if directory.join(restore::SNAPSHOT).exists() {
+                    // Otherwise the next restore starts again.
+                    let _ = resumption::keep(&context.host, volume, &directory);
+                }
+            })?;
             files::sync_file_system(&directory)?;
             files::save(&directory.join(COMPLETE), &outcome)?;
             Ok(outcome)

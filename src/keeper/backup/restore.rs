@@ -3,12 +3,14 @@
 //! **Invariant**: a snapshot with a checksum is accepted only if its content matches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use flotilla_switch_protocol::keeper::Outcome;
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
-use rustic_core::{IndexedFullStatus, RusticResult};
+use rustic_core::{DataId, IndexedFullStatus, RusticResult};
 use rustix::fs::FileType;
 
 use super::archive::Description;
@@ -16,21 +18,25 @@ use super::checksum::Checksum;
 use super::error::{Cause, Error, Failure, Result};
 use super::integrity;
 use super::repository::{Access, Repository, damaged, describe, origin, path_of};
+use crate::replica::store::TREE;
 use crate::tree::{
-    Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, TreePath, TreeWriter,
+    Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, TreePath, TreeWriter, remove_all,
 };
 
+/// The file beside a tree that has the ID of its snapshot, for as long as another attempt is of any use.
+pub(super) const SNAPSHOT: &str = "snapshot";
 /// The bits that Go's file modes have for set-user-ID, set-group-ID and sticky, with those of Unix.
 const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
 /// The most volumes that an error lists.
 const LISTED_ORIGINS: usize = 5;
 
-/// Restores the snapshot whose ID starts with `wanted`, or the latest one, into an empty directory.
+/// Restores the snapshot whose ID starts with `wanted`, or the latest one, to the tree in a directory. Data that an
+/// earlier attempt has left there is checked and kept.
 pub(super) fn restore(
     repository: Repository,
     volume: &str,
     wanted: Option<&str>,
-    (target, ids): (&Path, IdMap),
+    (directory, ids): (&Path, IdMap),
 ) -> Result<Outcome> {
     let mut all = repository.snapshots(&path_of(volume))?;
     all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
@@ -50,8 +56,30 @@ pub(super) fn restore(
         }
         (None, None) => return Err(Error::NoSnapshots(volume_name)),
     };
-    let output = (TreeWriter::open(target, ids)?, Space::of(target)?);
-    let labels = read(repository, volume, &snapshot, Some(output))?.labels;
+    let (tree, marker, id) = (
+        directory.join(TREE),
+        directory.join(SNAPSHOT),
+        snapshot.id.to_hex(),
+    );
+    if fs::read_to_string(&marker).ok().as_deref() != Some(id.as_str()) {
+        remove_all(&marker)?;
+        remove_all(&tree)?;
+        fs::create_dir(&tree)?;
+        fs::write(&marker, id.as_str())?;
+    }
+    let output = (TreeWriter::open(&tree, ids)?, Space::of(&tree)?);
+    let result = read(repository, volume, &snapshot, Some(output));
+    if !matches!(
+        &result,
+        Ok(_)
+            | Err(Error::Storage(Failure {
+                cause: Cause::Other | Cause::Outdated,
+                ..
+            }))
+    ) {
+        remove_all(&marker)?;
+    }
+    let labels = result?.labels;
     Ok(Outcome::Restored(describe(&snapshot, volume), labels))
 }
 
@@ -160,11 +188,13 @@ impl SnapshotReader {
             attributes: attributes(node),
         };
         self.checksum.add_entry(path)?;
-        if let Some((tree, _)) = &mut self.output {
-            tree.put(&entry, true)?;
-        }
+        let earlier = self
+            .output
+            .as_mut()
+            .map(|(tree, _)| tree.resume(&entry))
+            .transpose()?;
         if matches!(entry.kind, Kind::File { .. }) {
-            return self.read_file(node, path);
+            return self.read_file(node, path, earlier.flatten().as_ref());
         }
         let Some(subtree) = &node.subtree else {
             return Ok(());
@@ -207,30 +237,63 @@ impl SnapshotReader {
         }
     }
 
-    fn read_file(&mut self, node: &Node, path: &TreePath) -> Result<()> {
-        let (mut index, mut pending) = (0, Vec::new());
+    /// `earlier` is what an interrupted attempt has written.
+    fn read_file(&mut self, node: &Node, path: &TreePath, earlier: Option<&File>) -> Result<()> {
+        // The flag says that the pending data is in the file already.
+        let (mut index, mut pending, mut is_written) = (0, Vec::new(), true);
         for id in node.content.iter().flatten() {
-            let blob = self.repository.inner.cat_blob(BlobType::Data, &id.to_hex());
-            pending.extend_from_slice(&self.checked(blob)?);
+            let offset = index * BLOCK_BYTES as u64 + pending.len() as u64;
+            let kept = earlier.and_then(|file| self.kept_blob(file, offset, id));
+            is_written = kept.is_some() && (is_written || pending.is_empty());
+            let is_kept = kept.is_some();
+            match kept {
+                Some(blob) => pending.extend_from_slice(&blob),
+                None => pending.extend_from_slice(
+                    &self.checked(self.repository.inner.cat_blob(BlobType::Data, &id.to_hex()))?,
+                ),
+            }
             let whole = pending.len() - pending.len() % BLOCK_BYTES;
             for data in pending[..whole].chunks(BLOCK_BYTES) {
-                self.write(path, index, data)?;
-                index += 1;
+                self.write(path, (index, data), earlier.map(|_| is_written))?;
+                (index, is_written) = (index + 1, is_kept);
             }
             pending.drain(..whole);
         }
-        self.write(path, index, &pending)
+        self.write(path, (index, &pending), earlier.map(|_| is_written))
     }
 
-    fn write(&mut self, path: &TreePath, index: u64, data: &[u8]) -> Result<()> {
-        let Some(block) = Block::of(index, data) else {
-            return Ok(());
-        };
-        if let Some((tree, space)) = &mut self.output {
-            space.spend(data.len() as u64)?;
-            tree.write_behind(index, data)?;
+    /// Returns a blob if a file has it at this offset.
+    fn kept_blob(&self, file: &File, offset: u64, id: &DataId) -> Option<Vec<u8>> {
+        let mut blob = vec![
+            0;
+            self.repository
+                .inner
+                .get_index_entry(id)
+                .ok()?
+                .data_length() as usize
+        ];
+        file.read_exact_at(&mut blob, offset).ok()?;
+        id.blob_matches_reader(blob.len() as u64, &mut &blob[..])
+            .then_some(blob)
+    }
+
+    /// `is_written` is `None` for a new file.
+    fn write(
+        &mut self,
+        path: &TreePath,
+        (index, data): (u64, &[u8]),
+        is_written: Option<bool>,
+    ) -> Result<()> {
+        let block = Block::of(index, data);
+        match (&mut self.output, block, is_written) {
+            (None, ..) | (_, _, Some(true)) | (_, None, None) => {}
+            (Some((tree, _)), None, Some(false)) => tree.punch(index)?,
+            (Some((tree, space)), Some(_), _) => {
+                space.spend(data.len() as u64)?;
+                tree.write_behind(index, data)?;
+            }
         }
-        Ok(self.checksum.add_block(path, block)?)
+        Ok(block.map_or(Ok(()), |it| self.checksum.add_block(path, it))?)
     }
 
     fn checked<T>(&self, result: RusticResult<T>) -> Result<T> {

@@ -158,7 +158,7 @@ impl Setup {
             (target.path(), IdMap::default()),
         );
         assert!(matches!(outcome, Ok(Outcome::Restored(..))), "{outcome:?}");
-        describe(target.path())
+        describe(&target.path().join("tree"))
     }
 }
 
@@ -327,9 +327,46 @@ fn an_unreadable_file_is_named_and_costs_no_other() {
     assert!(restore(None).unwrap_err().to_string().contains(&whole[..8]));
     restore(Some(&latest.id)).unwrap();
     assert_eq!(
-        fs::read_to_string(target.path().join("file")).unwrap(),
+        fs::read_to_string(target.path().join("tree/file")).unwrap(),
         "content"
     );
+}
+
+#[test]
+fn a_restore_downloads_only_what_an_earlier_attempt_has_not_left() {
+    let mut setup = Setup::new();
+    let random = |number: u64| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()).to_le_bytes();
+    let mut content = Vec::from_iter((0..400_000).flat_map(random));
+    content[100_000..300_000].fill(0);
+    fs::write(setup.fixture.volume.join("file"), &content).unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    let target = tempfile::tempdir().unwrap();
+    let (tree, packs) = (target.path().join("tree"), Directory(setup.path.clone()));
+    let restore = || {
+        restore(
+            setup.open(0),
+            "data",
+            None,
+            (target.path(), IdMap::default()),
+        )
+    };
+    restore().unwrap();
+
+    // A power cut may leave anything.
+    content[200_000] = 1;
+    fs::write(tree.join("file"), &content[..3_000_000]).unwrap();
+    restore().unwrap();
+    assert_eq!(describe(&tree), describe(&setup.fixture.volume));
+
+    let (pack, _) = packs
+        .list("data")
+        .unwrap()
+        .into_iter()
+        .max_by_key(|it| it.1)
+        .unwrap();
+    packs.remove(&format!("data/{pack:.2}/{pack}")).unwrap();
+    restore().unwrap();
+    assert_eq!(describe(&tree), describe(&setup.fixture.volume));
 }
 
 #[test]

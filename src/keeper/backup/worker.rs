@@ -32,7 +32,7 @@ pub(super) struct Order {
     /// This keeper's private key and the repository's node, if that is another one.
     pub(super) remote: Option<([u8; 32], Peer)>,
     pub(super) staged: BTreeMap<String, Staged>,
-    /// The directory that a restore fills, and the mapping of its owners.
+    /// The directory in which a restore builds its tree, and the mapping of its owners.
     pub(super) target: Option<(PathBuf, IdMap)>,
 }
 

@@ -76,6 +76,21 @@ impl TreeWriter {
         }
     }
 
+    /// Writes an entry, but keeps a file or a directory that exists. Returns such a file for reading.
+    pub(crate) fn resume(&mut self, entry: &Entry) -> io::Result<Option<File>> {
+        let (at, name) = self.tree.locate(&entry.path)?;
+        let found = fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW)
+            .map(|it| FileType::from_raw_mode(it.st_mode));
+        let (exists, file) = match (&entry.kind, found) {
+            (Kind::File { .. }, Ok(FileType::RegularFile)) => {
+                (true, Some(open(at, name, OFlags::RDONLY)?.into()))
+            }
+            (Kind::Directory, Ok(FileType::Directory)) => (true, None),
+            _ => (false, None),
+        };
+        self.put(entry, !exists).map(|()| file)
+    }
+
     /// Writes a block of the current file.
     pub(crate) fn write(&self, index: u64, data: &[u8]) -> io::Result<()> {
         self.current()?.0.write_all_at(data, offset_of(index))

@@ -53,6 +53,7 @@ fn idle() -> Status {
         key: PublicKey([0; 32]),
         problem: None,
         holds_writers: false,
+        has_interrupted_restores: false,
         unconfirmed_boot: None,
         primaries: BTreeMap::new(),
         copies: BTreeMap::new(),

@@ -326,6 +326,9 @@ pub struct Status {
     /// The host's boot, if containers that a copy had stopped before it wait for a current configuration.
     #[serde(default)]
     pub unconfirmed_boot: Option<String>,
+    /// It keeps the data of a failed restore for another attempt.
+    #[serde(default)]
+    pub has_interrupted_restores: bool,
     /// The volumes that it copies, or whose writers it has stopped.
     pub primaries: BTreeMap<String, PrimaryStatus>,
     /// The standby copies that it has or expects.
@@ -338,6 +341,7 @@ impl Status {
     /// Returns true if removing the keeper would lose nothing and leave nothing stopped.
     pub fn is_idle(&self) -> bool {
         !self.holds_writers
+            && !self.has_interrupted_restores
             && self.primaries.is_empty()
             && self.copies.is_empty()
             && self.jobs.is_empty()
