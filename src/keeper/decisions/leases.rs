@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_switch_protocol::keeper::Configuration;
-use flotilla_switch_protocol::lease::Holder;
+use flotilla_switch_protocol::lease::{Holder, LEASE};
 
 /// The epoch in which the node obeys the lease of each volume. It must survive a power cut.
 pub type Epochs = BTreeMap<String, u64>;
@@ -86,6 +86,22 @@ impl Leases {
         };
         let expired = self.holders.iter().filter(must_stop);
         expired.map(|(volume, _)| volume.clone()).collect()
+    }
+
+    /// Returns when the other leases expire.
+    pub fn expiries(
+        &self,
+        configuration: &Configuration,
+        now: Duration,
+    ) -> BTreeMap<String, Duration> {
+        let current = self
+            .holders
+            .iter()
+            .filter(|(volume, _)| self.obeyed(configuration, volume).is_some());
+        let running = current.filter(|(_, lease)| !lease.must_stop(now));
+        running
+            .filter_map(|(volume, it)| Some((volume.clone(), it.renewed? + LEASE)))
+            .collect()
     }
 
     /// Returns the requests to send to a standby node.

@@ -1,5 +1,5 @@
 //! What the watchdog does about a keeper that hangs. It ends overdue pauses, and kills a silent keeper, so that its engine
-//! starts another one before a lease expires.
+//! starts another one. If a lease would expire before that one runs, it freezes the writers itself.
 //!
 //! **Invariant**: it thaws each pause once. A later freeze of that container may be a fence or a user's pause.
 
@@ -7,64 +7,94 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// How long the watchdog waits for a heartbeat before it [decides](Watchdog::on_silence).
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The keeper is killed after this many polls without a heartbeat. Time does not count, because the whole host may have
 /// been suspended.
 const MAX_SILENT_POLLS: u32 = 20;
+/// The same while a lease is about to expire.
+const MAX_SILENT_POLLS_AT_RISK: u32 = 2;
+/// The time that an engine usually needs to restart the keeper.
+const RESTART_TIME: Duration = Duration::from_millis(1500);
 /// The keeper gets this long to end a pause by itself.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// The content of a heartbeat: the cgroups that are frozen only for copies, each with the end of its budget.
-pub type Pauses = BTreeMap<PathBuf, Duration>;
+/// What the keeper tells its watchdog.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// The cgroups that are frozen only for copies, each with the end of its budget.
+    pub pauses: BTreeMap<PathBuf, Duration>,
+    /// When the lease of each volume expires, unless it has.
+    pub leases: BTreeMap<String, Duration>,
+}
 
 /// The watchdog of one keeper.
 #[derive(Debug, Clone, Default)]
 pub struct Watchdog {
-    pauses: Pauses,
+    last: Heartbeat,
     thawed: BTreeSet<(PathBuf, Duration)>,
     silent_polls: u32,
 }
 
-/// What to do.
+/// What to do, in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Actions {
     /// The cgroups to thaw.
     pub thaw: Vec<PathBuf>,
+    /// The volumes whose writers to freeze.
+    pub fence: Vec<String>,
     /// Kill the keeper.
     pub kill: bool,
 }
 
 impl Watchdog {
     /// Handles a heartbeat.
-    pub fn on_heartbeat(&mut self, pauses: Pauses, now: Duration) -> Actions {
+    pub fn on_heartbeat(&mut self, heartbeat: Heartbeat, now: Duration) -> Actions {
         self.thawed
-            .retain(|(cgroup, end)| pauses.get(cgroup) == Some(end));
-        (self.pauses, self.silent_polls) = (pauses, 0);
-        self.act(now, false)
+            .retain(|(cgroup, end)| heartbeat.pauses.get(cgroup) == Some(end));
+        (self.last, self.silent_polls) = (heartbeat, 0);
+        self.thaw_overdue(now)
     }
 
     /// Handles a poll without a heartbeat.
     pub fn on_silence(&mut self, now: Duration) -> Actions {
         self.silent_polls += 1;
-        self.act(now, self.silent_polls >= MAX_SILENT_POLLS)
+        let at_risk = self
+            .last
+            .leases
+            .iter()
+            .filter(|(_, expiry)| **expiry <= now + RESTART_TIME);
+        let fence = Vec::from_iter(at_risk.map(|(volume, _)| volume.clone()));
+        let limit = if fence.is_empty() {
+            MAX_SILENT_POLLS
+        } else {
+            MAX_SILENT_POLLS_AT_RISK
+        };
+        match self.silent_polls >= limit {
+            true => Actions {
+                fence,
+                kill: true,
+                ..self.on_exit()
+            },
+            false => self.thaw_overdue(now),
+        }
     }
 
     /// Handles the end of the keeper.
     pub fn on_exit(&mut self) -> Actions {
-        self.act(Duration::MAX, false)
+        self.thaw_overdue(Duration::MAX)
     }
 
-    fn act(&mut self, now: Duration, kill: bool) -> Actions {
-        let mut thaw = Vec::new();
-        for (cgroup, end) in &self.pauses {
-            if (kill || now >= end.saturating_add(GRACE))
-                && self.thawed.insert((cgroup.clone(), *end))
-            {
-                thaw.push(cgroup.clone());
+    fn thaw_overdue(&mut self, now: Duration) -> Actions {
+        let mut actions = Actions::default();
+        for (cgroup, end) in &self.last.pauses {
+            if now >= end.saturating_add(GRACE) && self.thawed.insert((cgroup.clone(), *end)) {
+                actions.thaw.push(cgroup.clone());
             }
         }
-        Actions { thaw, kill }
+        actions
     }
 }
 
@@ -73,8 +103,11 @@ mod tests {
     use super::*;
     use crate::testing::at;
 
-    fn pause(end: u64) -> Pauses {
-        [("db".into(), at(end))].into()
+    fn pause(end: u64) -> Heartbeat {
+        Heartbeat {
+            pauses: [("db".into(), at(end))].into(),
+            leases: BTreeMap::new(),
+        }
     }
 
     #[test]
@@ -100,5 +133,30 @@ mod tests {
         }
         let last = watchdog.on_silence(at(1000));
         assert!(last.kill && last.thaw.len() == 1);
+    }
+
+    #[test]
+    fn writers_are_fenced_only_if_the_next_keeper_would_be_too_late() {
+        for (expiry, killed_at, is_fenced) in [(8, 5000, false), (4, 2500, true), (0, 500, true)] {
+            let (mut watchdog, leases) = (
+                Watchdog::default(),
+                [("data".to_owned(), at(expiry))].into(),
+            );
+            watchdog.on_heartbeat(
+                Heartbeat {
+                    leases,
+                    ..Heartbeat::default()
+                },
+                at(0),
+            );
+            let mut polls = (1..)
+                .map(|it| POLL_INTERVAL * it)
+                .map(|now| (now, watchdog.on_silence(now)));
+            let (now, actions) = polls.find(|(_, it)| it.kill).unwrap();
+            assert_eq!(
+                (now.as_millis(), !actions.fence.is_empty()),
+                (killed_at, is_fenced)
+            );
+        }
     }
 }

@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::engine::Writer;
-use super::watchdog::Heartbeats;
+use super::watchdog::{Heartbeats, Writers};
 use super::{clock, files};
 use crate::error::{Error, Result};
 
@@ -125,9 +125,11 @@ impl Freezer {
         volumes.collect()
     }
 
-    /// Tells the watchdog that the keeper works.
-    pub(crate) fn send_heartbeat(&self) {
-        self.announce(&self.frozen.lock());
+    /// Tells the watchdog that the keeper works, and when the leases of these writers expire.
+    pub(crate) fn send_heartbeat(&self, leases: BTreeMap<String, Duration>, writers: Writers) {
+        if let Some(heartbeats) = &self.heartbeats {
+            heartbeats.send_leases(leases, writers);
+        }
     }
 
     fn announce(&self, frozen: &Frozen) {
@@ -137,7 +139,7 @@ impl Freezer {
             Reason::Fence(_) => None,
         };
         if let Some(heartbeats) = &self.heartbeats {
-            heartbeats.send(&frozen.iter().filter_map(end).collect());
+            heartbeats.send_pauses(frozen.iter().filter_map(end).collect());
         }
     }
 

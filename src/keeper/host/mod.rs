@@ -28,6 +28,9 @@ use crate::stage::Stage;
 use crate::tree::IdMap;
 use crate::tree::trust::Trust;
 
+/// The record of the cgroups that are frozen.
+const FROZEN: &str = "frozen.json";
+
 /// The node.
 pub(crate) struct Host {
     pub(crate) engine: Engine,
@@ -49,7 +52,7 @@ impl Host {
     pub(crate) fn open(own_volume: String, heartbeats: Heartbeats) -> Self {
         Self {
             engine: Engine,
-            freezer: Freezer::open(own_file("frozen.json"), Some(heartbeats)),
+            freezer: Freezer::open(own_file(FROZEN), Some(heartbeats)),
             own_volume,
             mount_point: OnceLock::new(),
             identifying: Mutex::new(()),

@@ -3,7 +3,7 @@
 //!
 //! **Invariant**: freezing waits for neither the engine, the network nor the disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
@@ -17,6 +17,7 @@ use crate::context::{Context, spawn};
 use crate::error::{Error, Result};
 use crate::host::engine::Writer;
 use crate::host::freezer::{self, Reason};
+use crate::host::watchdog::Writers;
 use crate::host::{clock, files, own_file};
 use crate::link::{Link, Request};
 
@@ -36,7 +37,7 @@ pub(crate) struct Fence {
     /// Serialises writes to the files.
     saving: Mutex<()>,
     /// The last known writers of each volume that has a lease.
-    writers: Mutex<BTreeMap<String, Vec<Writer>>>,
+    writers: Mutex<Writers>,
     /// The standby nodes that have a thread.
     renewing: Mutex<BTreeSet<String>>,
 }
@@ -84,7 +85,8 @@ pub(crate) fn enforce(context: &Context) {
     let (fence, freezer) = (&context.fence, &context.host.freezer);
     loop {
         let (configuration, now) = (context.configuration(), clock::monotonic());
-        let expired = fence.leases.lock().expired(&configuration, now);
+        let leases = fence.leases();
+        let expired = leases.expired(&configuration, now);
         for volume in &expired {
             // Freezing a container that the engine is just starting again would hang that start.
             for writer in fence
@@ -100,7 +102,11 @@ pub(crate) fn enforce(context: &Context) {
         for volume in &freezer.fenced() - &expired {
             freezer.thaw(&Reason::Fence(volume));
         }
-        freezer.send_heartbeat();
+        let (expiries, writers) = (
+            leases.expiries(&configuration, now),
+            fence.writers.lock().clone(),
+        );
+        freezer.send_heartbeat(expiries, writers);
         thread::sleep(CHECK_INTERVAL);
     }
 }
