@@ -34,6 +34,8 @@ struct Candidate {
     group: StandbyGroup,
     from: NodeId,
     to: NodeId,
+    /// The operator accepts damaged copies.
+    may_be_damaged: bool,
 }
 
 impl Protector {
@@ -52,12 +54,8 @@ impl Protector {
             failover::usable_copy(view, statuses, &volume)
         })
         .map_err(Error::Conflict)?;
-        let candidate = self.candidate(&term, name).await?;
-        if !options.force {
-            self.check_all(&term, &candidate, |_, statuses, it| {
-                failover::check_intact(statuses, it)
-            })?;
-        }
+        let mut candidate = self.candidate(&term, name).await?;
+        candidate.may_be_damaged = options.force;
         if options.request.dry_run {
             return self.describe(&term, &candidate);
         }
@@ -105,7 +103,12 @@ impl Protector {
             .node_loss_plan(from, MoveReason::Lost)
             .await;
         let (group, to) = self.group_of(term, &cluster, &plan, name)?;
-        Ok(Candidate { group, from, to })
+        Ok(Candidate {
+            group,
+            from,
+            to,
+            may_be_damaged: false,
+        })
     }
 
     fn group_of(
@@ -152,6 +155,9 @@ impl Protector {
     fn describe(&self, term: &Term, candidate: &Candidate) -> Result<Promotion, Error> {
         let copies = self.check_all(term, candidate, |view, statuses, volume| {
             let copy = failover::usable_copy(view, statuses, volume)?;
+            if !candidate.may_be_damaged {
+                failover::check_intact(statuses, volume)?;
+            }
             Ok((
                 copy.age.unwrap_or_default(),
                 failover::loss(view, volume, &copy),
