@@ -1,4 +1,5 @@
-//! Runs a container or a task on a volume with a standby copy, under partitions, power cuts and crashes.
+//! Runs a container or a task on a volume with a standby copy, under partitions, power cuts, crashes, hangs and disk
+//! errors.
 //!
 //! **Invariant**: once a promoted copy has a writer, the former data never has one again.
 
@@ -15,12 +16,19 @@ use tokio::time::sleep;
 use crate::agents::{in_small_world, require};
 use crate::client::Client;
 use crate::focus::one_of;
-use crate::keepers::{Keepers, VOLUME, writers};
+use crate::keepers::{Fault, Keepers, VOLUME, writers};
 use crate::seed::{heal, millis, rates};
 use crate::steps::Crash;
 
 const STEP: Duration = Duration::from_millis(100);
 const SETTLE_TIME: Duration = Duration::from_secs(120);
+const KEEPER_FAULTS: [Fault; 5] = [
+    Fault::Crash,
+    Fault::Hang,
+    Fault::FailingDisk,
+    Fault::UnreadableRecord,
+    Fault::DamagedCopy,
+];
 
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<Keepers>>);
@@ -69,28 +77,36 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
 
     for _ in 0..12 {
         heal(world);
-        keepers.lock().isolated.clear();
+        keepers.lock().heal();
         let rates = rates(rng, false);
         world.hosts.iter().for_each(|host| host.set_rates(rates));
         sleep(millis(rng, 20_000)).await;
         for _ in 0..3 {
             inject_fault(client, &keepers, rng).await;
             sleep(millis(rng, 9000)).await;
+            let any = one_of(rng, &[0, 1, 2]);
+            let number = one_of(rng, &[any, only_writer(client).unwrap_or(any)]);
+            keepers.lock().inject(number, one_of(rng, &KEEPER_FAULTS));
+            sleep(millis(rng, 3000)).await;
         }
     }
     heal(world);
-    keepers.lock().isolated.clear();
+    keepers.lock().heal();
     sleep(SETTLE_TIME).await;
     let violations = Vec::from_iter(keepers.lock().violations.clone());
     require(violations.is_empty(), &violations.join("\n"))?;
     only_writer(client)?;
+    require(
+        keepers.lock().has_one_good_copy(),
+        "the volume does not have exactly one good copy",
+    )?;
     writes_steadily(&keepers, "after the faults").await
 }
 
 async fn deploy(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     client.init_swarm(1).await;
     require(client.enable_overlay().await, "the nodes got no addresses")?;
-    let labels = json!({"com.flotilla.replica": "1s", "com.flotilla.failover": "auto"});
+    let labels = json!({"com.flotilla.replica": "1s", "com.flotilla.failover": "auto", "com.flotilla.backup.verify": "10s"});
     let mounts = json!([{"Type": "volume", "Source": VOLUME, "Target": "/v"}]);
     let (command, policy) = (["sleep", "100000"], json!({"Name": "always"}));
     let task = json!({"ContainerSpec": {"Image": "busybox", "Args": command, "Mounts": mounts}});
