@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -15,6 +15,8 @@ use crate::{flotilla, http, install, process, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The host name of the server. That of a bucket is below it.
+const DOMAIN: &str = "s3.lab.test";
 const ACCESS_KEY: &str = "lab";
 const SECRET_KEY: &str = "secret-of-the-lab";
 /// The password of the repository.
@@ -25,6 +27,7 @@ pub const PASSWORD: &str = "password of the lab";
 pub struct S3 {
     /// The repository, as restic and Flotilla name it.
     pub location: String,
+    ip: String,
     _server: Companion,
     dir: TempDir,
 }
@@ -46,7 +49,7 @@ impl S3 {
         let script = format!(
             "mount -t tmpfs tmpfs /tmp && exec setsid \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
              -master.telemetry=false -master.raftHashicorp -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 \
-             -volume.max=100 -s3 -s3.idleTimeout=0 -s3.port.iceberg=0 -s3.config={path}/s3.json \
+             -volume.max=100 -s3 -s3.idleTimeout=0 -s3.port.iceberg=0 -s3.domainName={DOMAIN} -s3.config={path}/s3.json \
              -s3.port.https=8443 -s3.cert.file={path}/cert.pem -s3.key.file={path}/key.pem"
         );
         let mut server = Command::new("unshare");
@@ -70,6 +73,7 @@ impl S3 {
             .with_context(|| crate::lab::tail(&fs::read_to_string(&log).unwrap_or_default()))?;
         Ok(Self {
             location: format!("s3:http://{ip}:8333/backups/flotilla"),
+            ip,
             _server: server,
             dir,
         })
@@ -78,6 +82,29 @@ impl S3 {
     /// Makes [`Self::location`] use HTTPS, with a CA that no host trusts yet.
     pub fn use_https(&mut self) {
         self.location = (self.location.replace("http:", "https:")).replace(":8333/", ":8443/");
+    }
+
+    /// Returns the location with the bucket in its host name, which needs [`Self::add_host_name`].
+    #[must_use]
+    pub fn virtual_hosted_location() -> String {
+        format!("s3:http://backups.{DOMAIN}:8333/flotilla")
+    }
+
+    /// Makes a host resolve the name of the bucket.
+    pub fn add_host_name(&self, host: &Host) -> Result<()> {
+        host.shell(&format!("echo '{} backups.{DOMAIN}' >>/etc/hosts", self.ip))
+            .map(drop)
+    }
+
+    /// Deletes a file of the repository.
+    pub fn delete(&self, path: &str) -> Result<()> {
+        let (filer, path) = (
+            format!("tcp://{}:8888", self.ip),
+            format!("/buckets/backups/flotilla/{path}"),
+        );
+        let status = http::request(&filer, "DELETE", &path, b"", TIMEOUT)?.status;
+        ensure!(status == 204, "the server responded {status}");
+        Ok(())
     }
 
     /// Makes a host trust the server's CA.

@@ -8,11 +8,11 @@ use integration::cluster::Cluster;
 use integration::flotilla::{self, Flotilla};
 use integration::lab::Lab;
 use integration::protection::{TIMEOUT, keeper_pid, wait_for};
-use integration::s3::{PASSWORD, S3};
+use integration::s3::S3;
 use integration::{agents, wait};
 
 use crate::protection::{
-    DESCRIBE, FILL, contains, has_attribute, in_volume, is_refused, set_attribute,
+    DESCRIBE, FILL, contains, has_attribute, in_volume, is_refused, set_attribute, use_directory,
 };
 
 pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
@@ -260,16 +260,6 @@ pub(crate) fn schedule(_: &Lab, cluster: &mut Cluster) -> Result<()> {
         })?;
     }
     cluster.assert_output("ps -q -f name=busy", &task)
-}
-
-fn use_directory(cluster: &Cluster, location: &str) -> Result<()> {
-    let file = cluster.manager.data().with_file_name("password");
-    std::fs::write(&file, format!("{PASSWORD}\r\n"))?;
-    let line = format!(
-        "volume repository {location} --no-state --password-file {}",
-        file.display()
-    );
-    cluster.flotilla(&line)?.ok().map(drop)
 }
 
 fn snapshots(cluster: &Cluster) -> Result<Vec<Snapshot>> {

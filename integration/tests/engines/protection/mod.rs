@@ -1,7 +1,9 @@
 //! Backups and standby copies of volumes, with stock clients on real engines. `POWER_CUTS` sets the number of power cuts.
 
 mod backups;
+mod damage;
 mod examples;
+mod hangs;
 mod replicas;
 
 use std::path::PathBuf;
@@ -11,6 +13,7 @@ use integration::agents;
 use integration::cluster::Cluster;
 use integration::harness::{Case, Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
+use integration::s3::PASSWORD;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// Fills the working directory with every kind of entry.
@@ -20,6 +23,8 @@ const FILL: &str = "mkdir -p a/empty && seq 100000 >a/numbers && ln a/numbers ha
 /// Describes the working directory: everything that a copy must keep.
 const DESCRIBE: &str = "find . | sort | while read -r f; do stat -c \"%n %u:%g %f\" \"$f\"; done; readlink soft; \
                         find . -type f | sort | while read -r f; do stat -c \"%h %Y\" \"$f\"; md5sum \"$f\"; done";
+/// A pattern for the keeper's volume on a host.
+const KEEPERS_VOLUME: &str = "/var/lib/docker/volumes/flotilla-keeper-*/_data";
 
 pub(crate) fn suite() -> Suite {
     let cases = vec![
@@ -45,6 +50,17 @@ pub(crate) fn suite() -> Suite {
             "a_keeper_that_leaves_resumes_its_writers",
             replicas::leaving_keeper,
         ),
+        cluster_case("a_damaged_standby_is_repaired", damage::standby),
+        cluster_case("an_unmounted_disk_replaces_no_copy", damage::unmounted_disk),
+        cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
+        cluster_case("prunes_keep_protected_data", damage::prunes),
+        cluster_case(
+            "a_repository_is_never_overwritten_and_heals",
+            damage::repository,
+        ),
+        cluster_case("a_hung_keeper_is_replaced", hangs::keeper),
+        cluster_case("a_hanging_hook_stops_no_other_backup", hangs::hook),
+        cluster_case("a_direct_write_in_flight_is_backed_up", hangs::direct_write),
         cluster_case("files_are_cloned_on_xfs", replicas::reflinks),
         case("owners_follow_user_namespaces", |_| {
             replicas::user_namespaces()
@@ -67,6 +83,30 @@ fn cluster_case(name: &str, work: fn(&Lab, &mut Cluster) -> Result<()>) -> Case 
             )
         })
     })
+}
+
+/// Makes a directory of a node the cluster's repository.
+fn use_directory(cluster: &Cluster, location: &str) -> Result<()> {
+    let file = cluster.manager.data().with_file_name("password");
+    std::fs::write(&file, format!("{PASSWORD}\r\n"))?;
+    let line = format!(
+        "volume repository {location} --no-state --password-file {}",
+        file.display()
+    );
+    cluster.flotilla(&line)?.ok().map(drop)
+}
+
+/// Puts a new volume on an ext4 of its own, until its host's power is cut. Writes fail beyond `capacity`, such as `12m`.
+/// Returns the device.
+fn mount_disk(host: &Host, cluster: &Cluster, volume: &str, capacity: &str) -> Result<String> {
+    in_volume(cluster, volume, "true")?;
+    let target = format!("/var/lib/docker/volumes/{volume}/_data");
+    let device = host.shell(&format!(
+        "mkdir -p /srv/disk && mount -t tmpfs -o size={capacity} tmpfs /srv/disk && truncate -s 200M /srv/disk/image && \
+         mkfs.ext4 -q -O ^has_journal /srv/disk/image && mount -o loop,errors=continue /srv/disk/image {target} && \
+         findmnt -no SOURCE {target}"
+    ))?;
+    Ok(device.trim().to_owned())
 }
 
 /// Runs a script in a volume, and returns its output.

@@ -1,0 +1,153 @@
+//! Damaged copies, missing disks, and commands that might delete the last good data.
+
+use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
+use integration::compose::Project;
+use integration::lab::Lab;
+use integration::protection::{TIMEOUT, wait_for, wait_for_copy};
+use integration::s3::S3;
+use integration::wait;
+
+use crate::protection::{
+    DESCRIBE, FILL, KEEPERS_VOLUME, contains, in_volume, is_refused, mount_disk, use_directory,
+};
+
+pub(crate) fn standby(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    let in_copy = |node: &str, script: &str| {
+        let host = lab.host_named(node)?;
+        host.shell(&format!("cd {KEEPERS_VOLUME}/copies/data/tree && {script}"))
+    };
+    let damage = "echo damage | dd of=a/numbers bs=1 seek=70000 conv=notrunc && rm soft";
+
+    let first = wait_for_copy(&manager, "data")?
+        .standby
+        .context("no standby")?;
+    in_copy(&first, damage)?;
+    cluster
+        .flotilla(&format!("volume move data {first}"))?
+        .ok()?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == expected);
+
+    cluster
+        .flotilla("volume protect data --backup-verify 2s")?
+        .ok()?;
+    let second = wait_for_copy(&manager, "data")?
+        .standby
+        .context("no standby")?;
+    in_copy(&second, damage)?;
+    let check = "test -L soft && seq 100000 | cmp - a/numbers";
+    wait::until("the repair", TIMEOUT, || in_copy(&second, check).map(Some))?;
+    wait_for_copy(&manager, "data").map(drop)
+}
+
+pub(crate) fn unmounted_disk(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    use_directory(
+        cluster,
+        &format!("host2:/srv/unmounted-{}", std::process::id()),
+    )?;
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    wait_for_copy(&manager, "data")?;
+    // The keeper's own replacement of the directory changes nothing.
+    cluster.flotilla("volume restore data --overwrite")?.ok()?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    wait_for_copy(&manager, "data")?;
+
+    host.shell("cd /var/lib/docker/volumes/data && mv _data disk && mkdir _data")?;
+    wait_for(&manager, "data", "the advice", |it| {
+        it.problems.concat().contains("not mounted")
+    })?;
+    is_refused(cluster, "volume backup data", "not mounted")?;
+    cluster.flotilla("volume backup data --force")?.ok()?;
+    is_refused(cluster, "volume restore data", "name a snapshot")?;
+    cluster.flotilla("volume promote data")?.ok()?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == expected);
+    Ok(())
+}
+
+/// The kernel reports a failed write only to the first process that syncs the file.
+pub(crate) fn writeback_error(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let host = lab.host(0);
+    use_directory(
+        cluster,
+        &format!("host2:/srv/writeback-{}", std::process::id()),
+    )?;
+    cluster.ok("volume create host1/data")?;
+    mount_disk(host, cluster, "data", "12m")?;
+    in_volume(cluster, "data", "head -c 30000000 /dev/urandom >table")?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    host.shell("mount -o remount,size=300m /srv/disk")?;
+    let synced = host.shell("sync /var/lib/docker/volumes/data/_data/table");
+    ensure!(synced.is_err(), "the writer's fsync has succeeded");
+    host.power_off()
+}
+
+pub(crate) fn prunes(_: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let file =
+        "services: {app: {image: busybox, command: [touch, /v/file], volumes: ['./data:/v']}}";
+    let project = Project::new(cluster, "shop", file)?;
+    project.ok("up")?;
+    project.ok("down")?;
+    let data = cluster.ok("volume ls -q")?;
+    for name in ["protected", "plain"] {
+        cluster.ok(&format!("volume create host1/{name}"))?;
+        in_volume(cluster, name, "seq 1000 >file")?;
+    }
+    cluster
+        .flotilla("volume protect protected --replica 1h")?
+        .ok()?;
+    cluster.assert_output("volume ls -qf dangling=true", "plain")?;
+    cluster.assert_output(
+        "volume ls -qf dangling=false",
+        &format!("{data}\nprotected"),
+    )?;
+    let pruned = cluster.ok("volume prune -af")?;
+    ensure!(
+        pruned == "Deleted Volumes:\nplain\n\nTotal reclaimed space: 3.893kB",
+        "{pruned}"
+    );
+    cluster.assert_output("volume ls -q", &format!("{data}\nprotected"))
+}
+
+pub(crate) fn repository(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (mut server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    lab.each(|host| server.add_host_name(host))?;
+    cluster.ok("volume create host1/data")?;
+    let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    server.connect(&manager)?;
+    cluster.flotilla("volume backup data")?.ok()?;
+
+    let (original, config) = (server.location.clone(), server.restic("cat config")?);
+    let mut set = |location: String, options: &[&str]| {
+        server.location = location;
+        cluster
+            .docker()
+            .finish(server.repository_command(&manager)?.args(options), b"")
+    };
+    let misspelled = original.replace("/backups/", "/bakups/");
+    contains(
+        &set(misspelled.clone(), &[])?.error_text()?,
+        "bucket bakups does not exist",
+    )?;
+    contains(&set(format!("{original}2"), &[])?.error_text()?, "--create")?;
+    contains(&set(misspelled, &["--create"])?.ok()?, "Created")?;
+    let reopened = set(S3::virtual_hosted_location(), &[])?.ok()?;
+    ensure!(!reopened.contains("Created"), "{reopened}");
+    server.location = original;
+    ensure!(server.restic("cat config")? == config);
+
+    for pack in server.restic("list packs --no-lock")?.lines() {
+        server.delete(&format!("data/{pack:.2}/{pack}"))?;
+    }
+    is_refused(cluster, "volume backup data", "restic forget")?;
+    cluster.flotilla("volume restore data --to copy")?.ok()?;
+    ensure!(in_volume(cluster, "copy", DESCRIBE)? == expected);
+    server
+        .restic("restore latest --path /volumes/data --target out --verify")
+        .map(drop)
+}
