@@ -1,5 +1,5 @@
 //! What the watchdog does about a keeper that hangs. It ends overdue pauses, and kills a silent keeper, so that its engine
-//! starts another one. If a lease would expire before that one runs, it freezes the writers itself.
+//! starts another one. That may never happen, so it first freezes the writers of the volumes that have leases.
 //!
 //! **Invariant**: it thaws each pause once. A later freeze of that container may be a fence or a user's pause.
 
@@ -16,8 +16,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_SILENT_POLLS: u32 = 20;
 /// The same while a lease is about to expire.
 const MAX_SILENT_POLLS_AT_RISK: u32 = 2;
-/// The time that an engine usually needs to restart the keeper.
-const RESTART_TIME: Duration = Duration::from_millis(1500);
+/// A lease that ends within this time is about to expire.
+const NOTICE: Duration = Duration::from_millis(500);
 /// The keeper gets this long to end a pause by itself.
 const GRACE: Duration = Duration::from_millis(100);
 
@@ -61,20 +61,19 @@ impl Watchdog {
     /// Handles a poll without a heartbeat.
     pub fn on_silence(&mut self, now: Duration) -> Actions {
         self.silent_polls += 1;
-        let at_risk = self
+        let is_at_risk = self
             .last
             .leases
-            .iter()
-            .filter(|(_, expiry)| **expiry <= now + RESTART_TIME);
-        let fence = Vec::from_iter(at_risk.map(|(volume, _)| volume.clone()));
-        let limit = if fence.is_empty() {
-            MAX_SILENT_POLLS
-        } else {
+            .values()
+            .any(|expiry| *expiry <= now + NOTICE);
+        let limit = if is_at_risk {
             MAX_SILENT_POLLS_AT_RISK
+        } else {
+            MAX_SILENT_POLLS
         };
         match self.silent_polls >= limit {
             true => Actions {
-                fence,
+                fence: self.last.leases.keys().cloned().collect(),
                 kill: true,
                 ..self.on_exit()
             },
@@ -136,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn writers_are_fenced_only_if_the_next_keeper_would_be_too_late() {
-        for (expiry, killed_at, is_fenced) in [(8, 5000, false), (4, 2500, true), (0, 500, true)] {
+    fn writers_are_fenced_before_their_lease_expires() {
+        for (expiry, killed_at) in [(8, 5000), (4, 3500), (0, 500)] {
             let (mut watchdog, leases) = (
                 Watchdog::default(),
                 [("data".to_owned(), at(expiry))].into(),
@@ -155,7 +154,7 @@ mod tests {
             let (now, actions) = polls.find(|(_, it)| it.kill).unwrap();
             assert_eq!(
                 (now.as_millis(), !actions.fence.is_empty()),
-                (killed_at, is_fenced)
+                (killed_at, true)
             );
         }
     }
