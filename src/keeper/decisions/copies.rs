@@ -37,6 +37,16 @@ pub struct Health {
     pub suspicions: u32,
 }
 
+impl Generation {
+    /// Returns the health with which an update under this pairing begins. A new standby has yet to be verified.
+    pub fn health_under(self, pairing: u64) -> Health {
+        Health {
+            verified: self.health.verified.filter(|_| self.pairing == pairing),
+            ..self.health
+        }
+    }
+}
+
 impl Health {
     /// Returns the health after a scrub that began at this time and found no difference.
     pub fn intact(began: Duration) -> Self {

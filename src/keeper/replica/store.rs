@@ -111,7 +111,9 @@ impl Store {
             parts.push(Part {
                 offer: offer.clone(),
                 before: before.as_ref().map(|it| it.digest),
-                health: before.map(|it| it.health).unwrap_or_default(),
+                health: before
+                    .map(|it| it.health_under(offer.pairing))
+                    .unwrap_or_default(),
                 after: None,
             });
         }
@@ -248,7 +250,20 @@ impl Store {
         (file, saved)
     }
 
+    /// Applies a commit. After a failure, its copies count as damaged until another attempt succeeds.
     fn apply(&self, file: &Path, commit: &Commit) -> Result<()> {
+        self.try_apply(file, commit).inspect_err(|error| {
+            let mut failed = commit.clone();
+            for Generation { health, .. } in failed.values_mut() {
+                *health = health
+                    .clone()
+                    .suspect(format!("an update cannot be completed: {error}"));
+            }
+            self.publish(failed);
+        })
+    }
+
+    fn try_apply(&self, file: &Path, commit: &Commit) -> Result<()> {
         for (volume, generation) in commit {
             let (path, mut generation) = (self.path(volume), generation.clone());
             if fs::exists(path.join(JOURNAL))? {

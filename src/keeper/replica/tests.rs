@@ -149,6 +149,21 @@ fn damaged_records_are_reported_and_repaired() {
 }
 
 #[test]
+fn a_copy_is_not_trusted_while_its_update_fails() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    let store = open(&standby);
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+    let obstacle = standby.join("copies/data/generation.json.new");
+    fs::create_dir(&obstacle).unwrap();
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap_err();
+    assert!(damage_of(&store).is_some());
+    fs::remove_dir(obstacle).unwrap();
+    store.complete_commits().unwrap();
+    assert_eq!(damage_of(&store), None);
+}
+
+#[test]
 fn only_changed_blocks_are_sent() {
     let mut fixture = Fixture::new();
     let (standby, file) = (

@@ -184,7 +184,7 @@ impl Process {
         disk.write(|disk| {
             let (before, (taken, data)) = (disk.copy.take(), self.stage);
             let (health, is_damaged) = before
-                .map(|it| (it.generation.health, it.is_damaged))
+                .map(|it| (it.generation.health_under(primary.pairing), it.is_damaged))
                 .unwrap_or_default();
             disk.copy = Some(StandbyCopy {
                 data,
