@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,10 +118,10 @@ pub(super) fn save_volumes<'a>(
             saved.push(snapshot);
             Ok(())
         });
-    let warning = result.and_then(|()| {
-        lost.is_some()
-            .then(|| warning_after_loss(access, &ids))
-            .transpose()
+    // Another node may have found damage meanwhile.
+    let warning = result.and_then(|()| match lost.is_some() || integrity::is_marked(access)? {
+        true => warning_after_loss(access, &ids).map(Some),
+        false => Ok(None),
     });
     let finish = |repository: Repository| {
         if warning.is_err() {
@@ -130,7 +130,8 @@ pub(super) fn save_volumes<'a>(
             deleted.map_err(|it| repository.backend.explain(it))?;
         }
         // After a failure this deletes something only if the retention was lowered, which frees a full repository.
-        let mut expiring = sources.iter().filter(|_| lost.is_none());
+        let may_expire = lost.is_none() && !integrity::is_marked(access)?;
+        let mut expiring = sources.iter().filter(|_| may_expire);
         expiring.try_for_each(|(volume, source)| {
             let forget = |it| repository.forget(&path_of(volume), Some(source.created_millis), it);
             source.retention.map_or(Ok(()), forget)
@@ -250,15 +251,15 @@ pub(super) fn save_state(
     for part in parts {
         io::copy(&mut File::open(part)?, &mut whole)?;
     }
-    let lost = integrity::inspect(access)?;
+    integrity::inspect(access)?;
     access.step(|repository| {
         let snapshot = draft(&repository, clock::wall())?;
         let repository = repository.map(|it| it.to_indexed_ids())?;
         save(&repository, scratch, STATE_PATH, snapshot, true)
     })?;
-    match lost {
-        None => access.step(|it| it.forget(STATE_PATH, None, retention)),
-        Some(_) => Ok(()),
+    match integrity::is_marked(access)? {
+        false => access.step(|it| it.forget(STATE_PATH, None, retention)),
+        true => Ok(()),
     }
 }
 

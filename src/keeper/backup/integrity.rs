@@ -127,6 +127,10 @@ fn incomplete_snapshots(repository: Repository) -> Result<Vec<SnapshotFile>> {
             incomplete.push(snapshot);
         }
     }
+    // A backup would take such a directory for one that needs no upload.
+    walk.suspects
+        .iter()
+        .try_for_each(|pack| quarantine_if_damaged(&walk.repository, pack))?;
     Ok(incomplete)
 }
 
@@ -136,6 +140,8 @@ struct Walk {
     verdicts: BTreeMap<TreeId, bool>,
     /// The packs that have been needed.
     packs: BTreeSet<PackId>,
+    /// Those with a tree that cannot be read.
+    suspects: BTreeSet<PackId>,
 }
 
 impl Walk {
@@ -144,6 +150,7 @@ impl Walk {
             repository: repository.map(|it| it.to_indexed())?,
             verdicts: BTreeMap::new(),
             packs: BTreeSet::new(),
+            suspects: BTreeSet::new(),
         })
     }
 
@@ -151,14 +158,15 @@ impl Walk {
         if let Some(known) = self.verdicts.get(&id) {
             return Ok(*known);
         }
-        self.packs.extend(
-            self.repository
-                .inner
-                .get_index_entry(&id)
-                .ok()
-                .map(|it| it.pack),
-        );
+        let pack = self
+            .repository
+            .inner
+            .get_index_entry(&id)
+            .ok()
+            .map(|it| it.pack);
         let tree = self.repository.inner.get_tree(&id).ok();
+        self.packs.extend(pack);
+        self.suspects.extend(pack.filter(|_| tree.is_none()));
         self.repository.backend.failure().map_or(Ok(()), Err)?;
         let mut is_complete = tree.is_some();
         for node in tree.iter().flat_map(|it| &it.nodes) {
