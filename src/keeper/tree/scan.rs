@@ -132,11 +132,14 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Notes a failure to read an entry. Fails if that is the whole volume, or if too many have failed.
+    /// Notes a failure to read an entry. Fails if that is the whole volume, if too many have failed, or if another attempt
+    /// may succeed.
     fn readable<T>(&mut self, path: &TreePath, result: io::Result<T>) -> io::Result<Option<T>> {
         match result {
             Err(error)
-                if *path != TreePath::default() && self.unreadable.len() < MAX_UNREADABLE =>
+                if *path != TreePath::default()
+                    && !is_transient(&error)
+                    && self.unreadable.len() < MAX_UNREADABLE =>
             {
                 self.unreadable.insert(path.clone(), error.to_string());
                 Ok(None)
@@ -318,7 +321,9 @@ pub(crate) fn hash_clones(mut old: Reader, mut new: Writer, mut copy: Tree) -> i
         match entry.kind {
             Kind::File { size } if is_unhashed => {
                 let file = copy.read(&entry.path)?;
-                read_blocks(&file, size, &mut buffer, |block, _| new.block(block))??;
+                read_blocks(&file, size, &mut buffer, |block, _| new.block(block))?.map_err(
+                    |error| io::Error::new(error.kind(), format!("{}: {error}", entry.path)),
+                )?;
             }
             _ => new.copy_blocks(&mut old, u64::MAX)?,
         }
@@ -367,6 +372,17 @@ fn reopen(at: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> io::Result<Option<Fil
     };
     let identity = |it: &Stat| (it.st_ino, FileType::from_raw_mode(it.st_mode));
     Ok((identity(&fs::fstat(&file)?) == identity(stat)).then(|| file.into()))
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    let transient = [
+        Errno::AGAIN,
+        Errno::INTR,
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOMEM,
+    ];
+    Errno::from_io_error(error).is_some_and(|it| transient.contains(&it))
 }
 
 fn unless_gone<T>(result: Result<T, Errno>) -> io::Result<Option<T>> {
