@@ -94,6 +94,14 @@ pub(crate) fn prunes(_: &Lab, cluster: &mut Cluster) -> Result<()> {
     project.ok("up")?;
     project.ok("down")?;
     let data = cluster.ok("volume ls -q")?;
+    // The engine of host3 knows no difference between named and anonymous volumes.
+    cluster.ok("volume create host3/named")?;
+    cluster.ok("run --name user -e constraint:node==host3 -v /anonymous busybox true")?;
+    cluster.ok("rm user")?;
+    contains(&cluster.ok("volume prune -f")?, "Deleted Volumes")?;
+    cluster.assert_output("volume ls -qf dangling=true", "named")?;
+    cluster.ok("volume rm named")?;
+
     for name in ["protected", "plain"] {
         cluster.ok(&format!("volume create host1/{name}"))?;
         in_volume(cluster, name, "seq 1000 >file")?;

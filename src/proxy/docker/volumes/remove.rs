@@ -8,6 +8,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::{self, Filters};
 use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
+use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
 use flotilla_model::{Caller, TeamName, VolumeSpec};
@@ -15,6 +16,7 @@ use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
 use flotilla_planner::requests::volumes::prune_rules::{
     endangers, is_pruned, of_team, unused_records,
 };
+use flotilla_planner::view::is_anonymous;
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -152,14 +154,14 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let (hosts, call) = prunes::prepare(proxy, "/volumes/prune", &query, &wanted, exchange.version);
     let (caller, cluster) = (&exchange.peer.caller, proxy.manager.cluster());
-    let mut protected = Vec::new();
+    let mut by_name = Vec::new();
     for host in &hosts {
-        protected.push(endangers(&cluster, host.info.id, &wanted)?);
+        by_name.push(is_old(host) || endangers(&cluster, host.info.id, &wanted)?);
     }
     let pruned = hosts
         .into_iter()
-        .zip(protected)
-        .map(async |(host, has_protected)| match has_protected {
+        .zip(by_name)
+        .map(async |(host, is_by_name)| match is_by_name {
             true => Box::pin(prune_by_name(proxy, host, &wanted, caller)).await,
             false => prune_one(proxy, host, &call, caller).await,
         });
@@ -248,7 +250,12 @@ async fn prune_one(
     (parts, pruned)
 }
 
-/// Prunes a node that has protected volumes, by removing the others one by one.
+/// Returns true for an engine that prunes named volumes too, and does not label anonymous ones.
+fn is_old(host: &Host) -> bool {
+    host.client.window().max < ApiVersion::new(1, 42)
+}
+
+/// Prunes a node whose engine would remove too much, one volume at a time.
 async fn prune_by_name(
     proxy: &Proxy,
     host: Arc<Host>,
@@ -269,12 +276,17 @@ async fn prune_by_name(
             labels,
             usage_data,
         } = volume;
-        let spec = VolumeSpec {
+        let mut spec = VolumeSpec {
             name,
             driver,
             options,
             labels,
         };
+        if is_old(&host) && is_anonymous(&spec.name) {
+            spec.labels
+                .get_or_insert_default()
+                .insert(ANONYMOUS_LABEL.to_owned(), String::new());
+        }
         if usage_data.ref_count != 0 || !is_pruned(&proxy.manager.cluster(), &spec, wanted) {
             continue;
         }
