@@ -21,14 +21,14 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    /// `patience` is how long a request is repeated once the node has responded.
-    pub(super) fn new(identity: Identity, peer: Peer, patience: Duration) -> Self {
+    /// `timeout` is how long a request is repeated once the node has responded.
+    pub(super) fn new(identity: Identity, peer: Peer, timeout: Duration) -> Self {
         Self {
             identity,
             peer,
             link: Mutex::default(),
             // The other node may be restarting, or may not know this node's key yet.
-            retry: Retry::new(BRIEF, patience),
+            retry: Retry::new(BRIEF, timeout),
         }
     }
 

@@ -56,7 +56,7 @@ fn limit_cpus() -> io::Result<()> {
 }
 
 fn storage(order: &Order, location: &Location) -> Result<Arc<dyn Storage>> {
-    let patience = match order.job {
+    let timeout = match order.job {
         Job::Connect(..) | Job::Open(..) | Job::List(..) => retry::BRIEF,
         _ => retry::LONG,
     };
@@ -64,9 +64,9 @@ fn storage(order: &Order, location: &Location) -> Result<Arc<dyn Storage>> {
         (_, Some((seed, peer))) => Arc::new(remote::Remote::new(
             Identity::new(seed)?,
             peer.clone(),
-            patience,
+            timeout,
         )),
-        (Location::S3(bucket), _) => Arc::new(s3::S3::new(bucket, patience)?),
+        (Location::S3(bucket), _) => Arc::new(s3::S3::new(bucket, timeout)?),
         (Location::Directory { path, .. }, _) => Arc::new(Directory(files::of_host(path))),
     })
 }

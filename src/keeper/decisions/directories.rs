@@ -76,21 +76,24 @@ mod tests {
             ["disk", "empty", "restored"].map(|it| found("first", it));
         let mut record = Record::of(None, &disk);
         record.expect(&disk, restored.inner.clone());
-        let judge = |record: &Record, it| (record.identity(it), record.is_replaced(it));
+        let identify = |record: &Record, it| (record.identity(it), record.is_replaced(it));
         // Version 0.3.0 has stored the outer directory as the identity.
-        assert_eq!(judge(&record, &disk), ("first".to_owned(), false));
-        assert_eq!(judge(&record, &restored), ("first".to_owned(), false));
-        assert_eq!(judge(&record, &unmounted), ("first empty".to_owned(), true));
+        assert_eq!(identify(&record, &disk), ("first".to_owned(), false));
+        assert_eq!(identify(&record, &restored), ("first".to_owned(), false));
+        assert_eq!(
+            identify(&record, &unmounted),
+            ("first empty".to_owned(), true)
+        );
         assert_eq!(Record::of(Some(record.clone()), &unmounted), record);
         record.accept(&unmounted);
         assert_eq!(
-            judge(&record, &unmounted),
+            identify(&record, &unmounted),
             ("first empty".to_owned(), false)
         );
         assert!(record.is_replaced(&disk));
 
         let recreated = found("second", "other");
         let record = Record::of(Some(record), &recreated);
-        assert_eq!(judge(&record, &recreated), ("second".to_owned(), false));
+        assert_eq!(identify(&record, &recreated), ("second".to_owned(), false));
     }
 }

@@ -110,8 +110,8 @@ fn as_virtual_hosted(given: &keeper::Bucket, name: Option<&str>) -> Option<keepe
 }
 
 impl S3 {
-    /// `patience` is how long a request is repeated.
-    pub(super) fn new(given: &keeper::Bucket, patience: Duration) -> io::Result<Self> {
+    /// `timeout` is how long a request is repeated.
+    pub(super) fn new(given: &keeper::Bucket, timeout: Duration) -> io::Result<Self> {
         let invalid = |why: String| io::Error::other(format!("invalid S3 address: {why}"));
         let endpoint = given
             .endpoint
@@ -123,7 +123,7 @@ impl S3 {
         };
         let bucket = Bucket::new(endpoint, style, given.name.clone(), given.region.clone());
         Ok(Self {
-            client: Client::new(given, Retry::new(patience, patience))?,
+            client: Client::new(given, Retry::new(timeout, timeout))?,
             bucket: bucket.map_err(|it| invalid(it.to_string()))?,
             credentials: Credentials::new(&given.access_key.0, &given.secret_key.0),
             prefix: given.prefix.clone(),
