@@ -16,7 +16,6 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, spawn};
 use crate::error::Result;
-use crate::host::stops::Stops;
 use crate::host::watchdog::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::{fence, rounds, scrub};
@@ -122,7 +121,7 @@ impl Agent for Keeper {
         if let Some(context) = self.context.get() {
             // No container is frozen again while this guard exists.
             std::mem::forget(context.host.freezer.end_pauses());
-            context.with_situation(Stops::abandon);
+            context.with_situation(|it| context.host.stops.abandon(it));
         }
     }
 }

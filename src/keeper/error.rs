@@ -56,6 +56,20 @@ pub(crate) enum Error {
     OverBudget { needed: Duration, budget: Duration },
     #[error("a container that writes to the volume started or ended during the copy")]
     WritersChanged,
+    #[error(
+        "containers that were stopped for a copy may not have started again ({source}): start them, and delete {file} \
+         in the node's volume {volume}"
+    )]
+    UnknownStops {
+        volume: String,
+        file: &'static str,
+        source: io::Error,
+    },
+    #[error("cannot start container {container:.12} again after a copy: {source}")]
+    Resume {
+        container: String,
+        source: engine::Error,
+    },
     #[error("the hook cannot run: no container has the volume open")]
     NoHookContainer,
     #[error("the hook in container {0} did not end within an hour, and was killed")]

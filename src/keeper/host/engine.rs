@@ -9,17 +9,20 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{files, freezer};
+use super::freezer;
 use crate::error::{self, Result};
 
-const SOCKET: &str = "/var/run/docker.sock";
+pub(super) const SOCKET: &str = "/var/run/docker.sock";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a stop.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The node's engine.
-pub(crate) struct Engine;
+#[derive(Clone)]
+pub(crate) struct Engine {
+    socket: PathBuf,
+}
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +49,10 @@ pub(crate) struct Writer {
 }
 
 impl Engine {
+    pub(super) const fn at(socket: PathBuf) -> Self {
+        Self { socket }
+    }
+
     /// Returns the host's path of a volume, or `None` if there is no such volume.
     pub(crate) fn mount_point(&self, volume: &str) -> Result<Option<PathBuf>> {
         let found = optional(self.json("GET", &format!("/volumes/{volume}"), None))?;
@@ -113,20 +120,20 @@ impl Engine {
         Ok(serde_json::from_value(listed)?)
     }
 
-    /// Sends `start`, `stop`, `restart` or `kill` to a container. It may be gone, or be in that state already.
-    pub(crate) fn order(&self, id: &str, verb: &str) -> Result<()> {
-        match self.send(
-            "POST",
-            &format!("/containers/{id}/{verb}"),
-            None,
-            LONG_TIMEOUT,
-        ) {
-            Ok(_)
-            | Err(Error::Refused {
-                status: 404 | 409, ..
-            }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+    /// Kills a container. It may be gone, or may have ended already.
+    pub(crate) fn kill(&self, id: &str) -> Result<()> {
+        Ok(unless_gone(self.order(id, "kill")).map(drop)?)
+    }
+
+    /// Stops a container. Returns false if it is gone, or had ended already.
+    pub(super) fn stop(&self, id: &str) -> Result<bool, Error> {
+        unless_gone(self.order(id, "stop"))
+    }
+
+    /// Sends `start`, `stop`, `restart` or `kill` to a container. Returns false if it was in that state already.
+    pub(super) fn order(&self, id: &str, verb: &str) -> Result<bool, Error> {
+        let target = format!("/containers/{id}/{verb}");
+        Ok(self.exchange("POST", &target, None, LONG_TIMEOUT)?.0 != 304)
     }
 
     /// Returns the details of a container, unless it is gone.
@@ -168,19 +175,30 @@ impl Engine {
         body: Option<Value>,
         timeout: Duration,
     ) -> Result<BufReader<UnixStream>, Error> {
+        Ok(self.exchange(method, target, body, timeout)?.1)
+    }
+
+    /// The same with the status.
+    fn exchange(
+        &self,
+        method: &str,
+        target: &str,
+        body: Option<Value>,
+        timeout: Duration,
+    ) -> Result<(u16, BufReader<UnixStream>), Error> {
         let body = body.map(|it| it.to_string()).unwrap_or_default();
         let request = format!(
             "{method} {target} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        let mut stream = UnixStream::connect(files::of_host(SOCKET))?;
+        let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(request.as_bytes())?;
         let (mut response, mut head) = (BufReader::new(stream), String::new());
         while response.read_line(&mut head)? > "\r\n".len() {}
         let status = head.split(' ').nth(1).and_then(|it| it.parse().ok());
-        if let Some(200..400) = status {
-            return Ok(response);
+        if let Some(status @ 200..400) = status {
+            return Ok((status, response));
         }
         let error: Value = serde_json::from_reader(response).unwrap_or_default();
         Err(Error::Refused {
@@ -197,6 +215,15 @@ fn optional(result: Result<Value, Error>) -> Result<Option<Value>, Error> {
     match result {
         Err(Error::Refused { status: 404, .. }) => Ok(None),
         other => other.map(Some),
+    }
+}
+
+fn unless_gone(result: Result<bool, Error>) -> Result<bool, Error> {
+    match result {
+        Err(Error::Refused {
+            status: 404 | 409, ..
+        }) => Ok(false),
+        other => other,
     }
 }
 

@@ -8,6 +8,8 @@ pub(crate) mod freezer;
 pub(crate) mod hook;
 pub(crate) mod probes;
 pub(crate) mod stops;
+#[cfg(test)]
+mod testing;
 mod volumes;
 pub(crate) mod watchdog;
 
@@ -50,13 +52,14 @@ pub(crate) fn own_file(name: &str) -> PathBuf {
 
 impl Host {
     pub(crate) fn open(own_volume: String, heartbeats: Heartbeats) -> Self {
+        let engine = Engine::at(files::of_host(engine::SOCKET));
         Self {
-            engine: Engine,
+            stops: Stops::open(engine.clone(), own_file(stops::FILE), own_volume.clone()),
+            engine,
             freezer: Freezer::open(own_file(FROZEN), Some(heartbeats)),
             own_volume,
             mount_point: OnceLock::new(),
             identifying: Mutex::new(()),
-            stops: Stops::open(),
         }
     }
 

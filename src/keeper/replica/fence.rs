@@ -148,7 +148,7 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
         (Duty::Kill, []) => fence.release(volume),
         (Duty::Kill, _) => writers
             .iter()
-            .try_for_each(|it| context.host.engine.order(&it.id, "kill")),
+            .try_for_each(|it| context.host.engine.kill(&it.id)),
     }
 }
 
