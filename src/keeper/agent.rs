@@ -3,6 +3,7 @@
 //! **Invariant**: only one keeper at a time uses the keeper's volume.
 
 use std::fs::File;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, process, thread};
@@ -14,13 +15,13 @@ use flotilla_switch_protocol::keeper::{Configuration, Status, own_volume};
 use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use crate::context::{Context, spawn};
+use crate::context::{Context, Subject, spawn};
 use crate::error::Result;
 use crate::host::watchdog::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
-use crate::{backup, jobs, server};
+use crate::{backup, jobs, recovery, server};
 
 /// The interval at which rounds and jobs are started.
 const TICK: Duration = Duration::from_millis(100);
@@ -64,7 +65,8 @@ impl Agent for Keeper {
                     identity,
                     host: Host::open(volume, Heartbeats::start()?),
                     configuration: shared,
-                    problem: Mutex::default(),
+                    problems: Mutex::default(),
+                    is_recovering: true.into(),
                     fence,
                     grants: crate::replica::grants::Grantor::open(),
                     rounds: Mutex::default(),
@@ -89,14 +91,16 @@ impl Agent for Keeper {
     fn status(&self) -> Option<Status> {
         let context = self.context.get()?;
         let (store, configuration) = (context.store.get(), context.configuration());
-        let problem = context.problem.lock().clone();
+        let problem = context.problems.lock().values().next().cloned();
+        // This comes first, because a recovery ends by adopting fences.
+        let is_recovering = context.is_recovering.load(Ordering::SeqCst);
         let (leases, fenced) = (context.fence.leases(), context.host.freezer.fenced());
         let rounds = context.rounds.lock().clone();
         // Without the store, an empty status would look like that of an idle keeper.
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
             problem,
-            holds_writers: rounds.is_any_running() || context.host.stops.has_any(),
+            holds_writers: is_recovering || rounds.is_any_running() || context.host.stops.has_any(),
             has_interrupted_restores: backup::resumption::has_any(),
             unconfirmed_boot: (context.host.stops.needs_leader()).then(|| clock::boot().to_owned()),
             primaries: rounds.status(&configuration, (&leases, &fenced), clock::monotonic()),
@@ -127,6 +131,7 @@ impl Agent for Keeper {
 }
 
 fn run(context: &Arc<Context>) -> io::Result<()> {
+    recovery::start(context)?;
     spawn(context, |it| fence::enforce(it))?;
     spawn(context, |it| fence::watch_writers(it))?;
     spawn(context, |it| it.grants.keep_saving())?;
@@ -142,16 +147,10 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
 }
 
 fn clean_up(context: &Context) {
-    let mut failure = None;
     loop {
         rounds::check_identities(context);
         let result = context.resume_writers().and(delete_leftovers(context));
-        let before = std::mem::replace(&mut failure, result.err().map(|it| it.to_string()));
-        let mut problem = context.problem.lock();
-        if problem.is_none() || *problem == before {
-            problem.clone_from(&failure);
-        }
-        drop(problem);
+        context.report(Subject::Cleanup, result);
         thread::sleep(CLEANUP_INTERVAL);
     }
 }

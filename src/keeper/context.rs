@@ -1,7 +1,9 @@
 //! The state that the keeper's threads share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
@@ -26,7 +28,9 @@ pub(crate) struct Context {
     pub(crate) identity: Identity,
     pub(crate) host: Host,
     pub(crate) configuration: Arc<Mutex<Arc<Configuration>>>,
-    pub(crate) problem: Mutex<Option<String>>,
+    pub(crate) problems: Mutex<BTreeMap<Subject, String>>,
+    /// The containers that an earlier keeper has left frozen have yet to be found.
+    pub(crate) is_recovering: AtomicBool,
     pub(crate) fence: Fence,
     pub(crate) grants: Grantor,
     pub(crate) rounds: Mutex<Rounds>,
@@ -38,7 +42,24 @@ pub(crate) struct Context {
     pub(crate) stages: Claims,
 }
 
+/// What a problem of the keeper is about. The first one that has a problem is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    Fencing,
+    Recovery,
+    Port,
+    Cleanup,
+}
+
 impl Context {
+    /// Sets or clears a problem.
+    pub(crate) fn report(&self, subject: Subject, result: Result<(), impl Display>) {
+        match result {
+            Ok(()) => self.problems.lock().remove(&subject),
+            Err(error) => self.problems.lock().insert(subject, error.to_string()),
+        };
+    }
+
     pub(crate) fn configuration(&self) -> Arc<Configuration> {
         Arc::clone(&self.configuration.lock())
     }

@@ -13,6 +13,7 @@
 //! | `tree` | Directory trees: manifests, scans and differences |
 //! | `host` | The node's engine, cgroups, clock and files |
 //! | `stage`, `capture` | A consistent local copy |
+//! | `recovery` | Containers that an earlier keeper has left frozen |
 //! | `link`, `server` | Connections between keepers |
 //! | `replica` | Standby copies and fencing |
 //! | `backup` | The restic repository |
@@ -30,6 +31,7 @@ mod host;
 mod install;
 mod jobs;
 mod link;
+mod recovery;
 mod replica;
 mod server;
 mod stage;

@@ -12,7 +12,7 @@ use flotilla_keeper_decisions::grants::may_update;
 use flotilla_switch_protocol::keeper::{Configuration, PORT};
 
 use crate::backup::remote;
-use crate::context::{Context, spawn};
+use crate::context::{Context, Subject, spawn};
 use crate::error::Result;
 use crate::link::{Link, Request};
 use crate::replica::receiver;
@@ -29,15 +29,14 @@ pub(crate) fn run(context: &Arc<Context>) {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
     ];
     let listener = loop {
-        match TcpListener::bind(&addresses[..]) {
+        let bound = TcpListener::bind(&addresses[..]);
+        let problem = |error| format!("cannot use TCP port {PORT}: {error}");
+        context.report(Subject::Port, bound.as_ref().map(drop).map_err(problem));
+        match bound {
             Ok(listener) => break listener,
-            Err(error) => {
-                *context.problem.lock() = Some(format!("cannot use TCP port {PORT}: {error}"));
-                thread::sleep(RETRY_DELAY);
-            }
+            Err(_) => thread::sleep(RETRY_DELAY),
         }
     };
-    *context.problem.lock() = None;
     let handshakes = Arc::new(());
     for socket in listener.incoming() {
         match socket {

@@ -2,8 +2,8 @@
 //!
 //! `docker pause` would mark a container unhealthy until its next health check, and needs an engine that responds.
 //!
-//! **Invariant**: a cgroup is recorded before it is frozen, so that the next keeper can thaw it. One that a user has
-//! paused is never thawed.
+//! **Invariant**: a pause is recorded before it begins, so that the next keeper can end it without the engine. That keeper
+//! [adopts](Freezer::adopt) any freeze without a record. A container that a user has paused is never thawed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,9 +12,10 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use parking_lot::{Mutex, MutexGuard};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::engine::Writer;
+use super::engine::{Engine, Writer};
 use super::watchdog::{Heartbeats, Writers};
 use super::{clock, files};
 use crate::error::{Error, Result};
@@ -49,45 +50,80 @@ type Frozen = BTreeMap<PathBuf, BTreeSet<Reason>>;
 /// The cgroups that the keeper has frozen.
 pub(crate) struct Freezer {
     file: PathBuf,
+    /// A cgroup without reasons has failed to thaw.
     frozen: Mutex<Frozen>,
+    /// The reasons that an earlier keeper has recorded, or why they cannot be read.
+    inherited: io::Result<BTreeSet<Reason>>,
     heartbeats: Option<Heartbeats>,
 }
 
 impl Freezer {
-    /// Ends the pauses of an earlier keeper, and takes over its fences.
+    /// Takes over the pauses and fences of an earlier keeper.
     pub(crate) fn open(file: PathBuf, heartbeats: Option<Heartbeats>) -> Self {
-        let freezer = Self {
-            frozen: Mutex::new(files::load(&file).ok().flatten().unwrap_or_default()),
+        let stored = files::load::<Frozen>(&file).map(Option::unwrap_or_default);
+        Self {
+            frozen: Mutex::new(stored.as_ref().cloned().unwrap_or_default()),
+            inherited: stored.map(|it| it.into_values().flatten().collect()),
             file,
             heartbeats,
-        };
-        drop(freezer.end_pauses());
-        freezer
+        }
+    }
+
+    /// Returns why the record of the earlier keeper cannot be read.
+    pub(crate) fn unreadable_record(&self) -> Option<&io::Error> {
+        self.inherited.as_ref().err()
+    }
+
+    pub(crate) fn end_inherited_pauses(&self) {
+        let is_inherited = |reason: &Reason| self.inherited.iter().any(|it| it.contains(reason));
+        drop(self.thaw_where(|it| matches!(it, Reason::Copy(_)) && is_inherited(it)));
+    }
+
+    /// Takes the frozen ones among the writers of each volume for fenced, unless their engine has paused them. A watchdog
+    /// records no fence, and the keeper's own record may be lost.
+    pub(crate) fn adopt(&self, engine: &Engine, writers: &Writers) -> Result<()> {
+        let mut found = Vec::new();
+        for (volume, writers) in writers {
+            for Writer { id, cgroup, .. } in writers.iter().filter(|it| is_requested(&it.cgroup)) {
+                if (engine.inspect(id)?).is_some_and(|it| it["State"]["Paused"] != true) {
+                    found.push((cgroup, Reason::Fence(volume.clone())));
+                }
+            }
+        }
+        // All at once, because a container may have one volume whose lease has expired, and one whose lease has not.
+        let mut frozen = self.frozen.lock();
+        for (cgroup, reason) in found.into_iter().filter(|(it, _)| is_requested(it)) {
+            frozen.entry(cgroup.clone()).or_default().insert(reason);
+        }
+        self.announce(&frozen);
+        self.record(&frozen);
+        Ok(())
     }
 
     /// Begins to freeze containers.
     pub(crate) fn freeze(&self, reason: &Reason, writers: &[Writer]) -> Result<()> {
-        let mut frozen = self.frozen.lock();
+        let (mut frozen, is_pause) = (self.frozen.lock(), matches!(reason, Reason::Copy(_)));
         for Writer { cgroup, name, .. } in writers {
             if !frozen.contains_key(cgroup) && is_requested(cgroup) {
                 continue;
             }
             let reasons = frozen.entry(cgroup.clone()).or_default();
-            if reasons.insert(reason.clone()) {
+            let is_new = reasons.insert(reason.clone());
+            if is_new {
                 self.announce(&frozen);
-                let recorded = files::save_volatile(&self.file, &*frozen);
-                // A fence must hold even if the disk is full.
-                if matches!(reason, Reason::Copy(_)) {
-                    recorded?;
-                }
             }
-            match set(cgroup, true) {
-                Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                    let container = name.clone();
-                    return Err(Error::Pause { container, source });
-                }
-                _ => {}
+            if is_new && is_pause {
+                files::save_volatile(&self.file, &*frozen)?;
             }
+            let result = set(cgroup, true);
+            // A fence must hold even if the disk is full or hangs.
+            if is_new && !is_pause {
+                self.record(&frozen);
+            }
+            result.map_err(|source| Error::Pause {
+                container: name.clone(),
+                source,
+            })?;
         }
         Ok(())
     }
@@ -125,11 +161,28 @@ impl Freezer {
         volumes.collect()
     }
 
-    /// Tells the watchdog that the keeper works, and when the leases of these writers expire.
-    pub(crate) fn send_heartbeat(&self, leases: BTreeMap<String, Duration>, writers: Writers) {
+    /// Thaws the containers for which that has failed before.
+    pub(crate) fn retry_thaws(&self) {
+        drop(self.thaw_where(|_| false));
+    }
+
+    /// Tells the watchdog that the keeper works, and when its leases expire.
+    pub(crate) fn send_heartbeat(&self, leases: BTreeMap<String, Duration>) {
         if let Some(heartbeats) = &self.heartbeats {
-            heartbeats.send_leases(leases, writers);
+            heartbeats.send_leases(leases);
         }
+    }
+
+    /// Tells the watchdog whom to freeze for a volume, with the next heartbeat.
+    pub(crate) fn announce_writers(&self, volume: &str, writers: &[Writer]) {
+        if let Some(heartbeats) = &self.heartbeats {
+            heartbeats.set_writers(volume, writers);
+        }
+    }
+
+    /// With an outdated record, the next keeper needs the engine to find a fence, or thaws too much.
+    fn record(&self, frozen: &Frozen) {
+        let _ = files::save_volatile(&self.file, frozen);
     }
 
     fn announce(&self, frozen: &Frozen) {
@@ -145,18 +198,13 @@ impl Freezer {
 
     fn thaw_where(&self, has_ended: impl Fn(&Reason) -> bool) -> MutexGuard<'_, Frozen> {
         let mut frozen = self.frozen.lock();
-        if frozen.values().flatten().any(&has_ended) {
+        if (frozen.values()).any(|it| it.is_empty() || it.iter().any(&has_ended)) {
             frozen.retain(|cgroup, reasons| {
                 reasons.retain(|it| !has_ended(it));
-                if reasons.is_empty() {
-                    // It fails only if the container has ended.
-                    let _ = set(cgroup, false);
-                }
-                !reasons.is_empty()
+                !reasons.is_empty() || set(cgroup, false).is_err()
             });
             self.announce(&frozen);
-            // With an outdated record, the next keeper only thaws too much.
-            let _ = files::save_volatile(&self.file, &*frozen);
+            self.record(&frozen);
         }
         frozen
     }
@@ -164,13 +212,15 @@ impl Freezer {
 
 /// Returns the freezer's directory for the container whose first process is `pid`, or `None` if that has ended.
 pub(super) fn cgroup_of(pid: u64, container: &str) -> Result<Option<PathBuf>> {
-    let Ok(listed) = fs::read_to_string(format!("/proc/{pid}/cgroup")) else {
-        return Ok(None);
-    };
+    cgroup_in(&Path::new("/proc").join(pid.to_string()), container)
+}
+
+fn cgroup_in(process: &Path, container: &str) -> Result<Option<PathBuf>> {
+    let read = |file| unless_ended(fs::read(process.join(file)));
+    let listed = String::from_utf8_lossy(&read("cgroup")?).into_owned();
     let Some(relative) = parse(&listed, container) else {
         // A process that is exiting has left its cgroup.
-        let status = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        return match status.is_empty() {
+        return match listed.is_empty() || read("cmdline")?.is_empty() {
             true => Ok(None),
             false => Err(Error::NoCgroup(container.to_owned())),
         };
@@ -178,9 +228,12 @@ pub(super) fn cgroup_of(pid: u64, container: &str) -> Result<Option<PathBuf>> {
     Ok(Some(files::of_host(CGROUPS).join(relative)))
 }
 
-/// Returns true if the container is still in the same run.
+/// Returns true if the container is still in the same run, or may be.
 pub(crate) fn is_alive(writer: &Writer) -> bool {
-    cgroup_of(writer.pid, &writer.id).is_ok_and(|it| it.as_ref() == Some(&writer.cgroup))
+    match cgroup_of(writer.pid, &writer.id) {
+        Ok(found) => found.as_ref() == Some(&writer.cgroup),
+        Err(error) => matches!(error, Error::Io(_)),
+    }
 }
 
 /// Returns the container's cgroup, relative to all cgroups. Its processes may be in groups below that.
@@ -198,6 +251,7 @@ fn parse(listed: &str, container: &str) -> Option<String> {
     Some(path[..end].trim_start_matches('/').to_owned())
 }
 
+/// Freezes or thaws a cgroup, unless it is gone.
 pub(super) fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
     let (file, value) = match (cgroup.join("freezer.state").exists(), is_frozen) {
         (true, true) => ("freezer.state", "FROZEN"),
@@ -205,7 +259,15 @@ pub(super) fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
         (false, true) => ("cgroup.freeze", "1"),
         (false, false) => ("cgroup.freeze", "0"),
     };
-    fs::write(cgroup.join(file), value)
+    unless_ended(fs::write(cgroup.join(file), value))
+}
+
+/// Returns nothing for a process or a cgroup that is gone.
+fn unless_ended<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result.as_ref().err().and_then(Errno::from_io_error) {
+        Some(Errno::NOENT | Errno::SRCH | Errno::NODEV) => Ok(T::default()),
+        _ => result,
+    }
 }
 
 fn is_requested(cgroup: &Path) -> bool {
@@ -222,7 +284,10 @@ fn has_line(cgroup: &Path, file: &str, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::host::testing;
 
     #[test]
     fn a_containers_cgroup_is_found_in_both_versions() {
@@ -288,19 +353,9 @@ mod tests {
     #[test]
     fn the_next_keeper_ends_pauses_but_not_fences_or_a_users_pause() {
         let directory = tempfile::tempdir().unwrap();
-        let [copied, fenced, paused] = ["0", "0 ", "1"].map(|state| {
-            let cgroup = directory.path().join(state);
-            fs::create_dir(&cgroup).unwrap();
-            fs::write(cgroup.join("cgroup.freeze"), state.trim()).unwrap();
-            Writer {
-                id: String::new(),
-                name: String::new(),
-                created: 0,
-                pid: 0,
-                cgroup,
-                can_restart: true,
-            }
-        });
+        let [copied, fenced, paused] =
+            ["a", "b", "c"].map(|it| testing::writer(directory.path(), it));
+        set(&paused.cgroup, true).unwrap();
         let all = [copied, fenced.clone(), paused];
         let states = || all.each_ref().map(|it| is_requested(&it.cgroup));
         let (file, fence) = (directory.path().join("frozen"), Reason::Fence("v".into()));
@@ -309,8 +364,81 @@ mod tests {
         first.freeze(&fence, &[fenced]).unwrap();
         assert_eq!(states(), [true; 3]);
         let next = Freezer::open(file, None);
+        next.end_inherited_pauses();
         assert_eq!(states(), [false, true, true]);
         next.thaw(&fence);
         assert_eq!(states(), [false, false, true]);
+    }
+
+    #[test]
+    fn a_freeze_without_a_readable_record_is_adopted_but_a_users_pause_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let all = ["ours", "users"].map(|it| testing::writer(directory.path(), it));
+        all.iter().for_each(|it| set(&it.cgroup, true).unwrap());
+        let engine = testing::engine(directory.path(), |id, _| {
+            (200, json!({"State": {"Paused": id == "users"}}))
+        });
+        let file = directory.path().join("frozen");
+        fs::write(&file, "{").unwrap();
+        let freezer = Freezer::open(file.clone(), None);
+        assert!(freezer.unreadable_record().is_some());
+        let writers = ["v", "w"].map(|it| (it.to_owned(), all.to_vec()));
+        freezer.adopt(&engine, &writers.into()).unwrap();
+
+        let next = Freezer::open(file, None);
+        for (volume, expected) in [("v", [true, true]), ("w", [false, true])] {
+            next.thaw(&Reason::Fence(volume.to_owned()));
+            assert_eq!(all.each_ref().map(|it| is_requested(&it.cgroup)), expected);
+        }
+    }
+
+    #[test]
+    fn a_fence_does_not_wait_for_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, writer) = (
+            directory.path().join("frozen"),
+            testing::writer(directory.path(), "db"),
+        );
+        let freezer = Freezer::open(file.clone(), None);
+        // Opening a named pipe blocks until it has a reader.
+        rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::RWXU).unwrap();
+        let was_frozen = thread::scope(|scope| {
+            scope.spawn(|| {
+                freezer.freeze(&Reason::Fence("v".into()), std::slice::from_ref(&writer))
+            });
+            let was_frozen = (0..10_000).any(|_| {
+                thread::sleep(POLL_INTERVAL);
+                is_requested(&writer.cgroup)
+            });
+            fs::read(&file).unwrap();
+            was_frozen
+        });
+        assert!(was_frozen);
+    }
+
+    #[test]
+    fn a_failed_thaw_is_retried() {
+        let directory = tempfile::tempdir().unwrap();
+        let writers = [testing::writer(directory.path(), "db")];
+        let (freezer, reason) = (
+            Freezer::open(directory.path().join("frozen"), None),
+            Reason::copy(Duration::ZERO),
+        );
+        freezer.freeze(&reason, &writers).unwrap();
+        let obstacle = writers[0].cgroup.join("freezer.state");
+        fs::create_dir(&obstacle).unwrap();
+        freezer.thaw(&reason);
+        fs::remove_dir(obstacle).unwrap();
+        assert!(is_requested(&writers[0].cgroup));
+        freezer.retry_thaws();
+        assert!(!is_requested(&writers[0].cgroup));
+    }
+
+    #[test]
+    fn a_process_that_cannot_be_examined_has_not_ended() {
+        let process = tempfile::tempdir().unwrap();
+        assert_eq!(cgroup_in(process.path(), "abc").unwrap(), None);
+        fs::create_dir(process.path().join("cgroup")).unwrap();
+        cgroup_in(process.path(), "abc").unwrap_err();
     }
 }

@@ -1,5 +1,6 @@
-//! The [watchdog](flotilla_keeper_decisions::watchdog): a child process that needs neither the disk nor the engine to end
-//! a pause.
+//! The [watchdog](flotilla_keeper_decisions::watchdog), which is a child process.
+//!
+//! **Invariant**: it uses neither the disk nor the engine.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,10 +14,10 @@ use flotilla_keeper_decisions::watchdog::{Actions, Heartbeat, POLL_INTERVAL, Wat
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, send, socketpair};
 use rustix::process::{Signal, getppid, kill_process};
+use serde::{Deserialize, Serialize};
 
 use super::engine::Writer;
-use super::freezer::{self, Freezer, Reason};
-use super::{FROZEN, clock, own_file};
+use super::{clock, freezer};
 
 /// The subcommand that runs the watchdog.
 pub const WATCHDOG_COMMAND: &str = "watchdog";
@@ -29,7 +30,15 @@ pub(crate) type Writers = BTreeMap<String, Vec<Writer>>;
 /// The keeper's connection to its watchdog.
 pub(crate) struct Heartbeats {
     socket: OwnedFd,
-    message: Mutex<(Heartbeat, Writers)>,
+    /// The current heartbeat, and the writers that the watchdog does not know yet.
+    state: Mutex<(Heartbeat, Writers)>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Message<H, W> {
+    Heartbeat(H),
+    /// The writers of a volume have changed.
+    Writers(String, W),
 }
 
 impl Heartbeats {
@@ -41,32 +50,38 @@ impl Heartbeats {
             SocketFlags::CLOEXEC,
             None,
         )?;
-        let (mut command, message) = (Command::new("/proc/self/exe"), Mutex::default());
+        let (mut command, state) = (Command::new("/proc/self/exe"), Mutex::default());
         command
             .arg(WATCHDOG_COMMAND)
             .stdin(other)
             .stdout(Stdio::null());
-        command.spawn().map(|_| Self { socket, message })
+        command.spawn().map(|_| Self { socket, state })
     }
 
     pub(super) fn send_pauses(&self, pauses: BTreeMap<PathBuf, Duration>) {
-        self.send(|(heartbeat, _)| heartbeat.pauses = pauses);
+        self.send(|it| it.pauses = pauses);
     }
 
-    pub(super) fn send_leases(&self, leases: BTreeMap<String, Duration>, writers: Writers) {
-        self.send(|message| (message.0.leases, message.1) = (leases, writers));
+    pub(super) fn send_leases(&self, leases: BTreeMap<String, Duration>) {
+        self.send(|it| it.leases = leases);
     }
 
-    /// Never waits, because fencing must not depend on the watchdog.
-    fn send(&self, change: impl FnOnce(&mut (Heartbeat, Writers))) {
-        let mut message = self.message.lock();
-        change(&mut message);
-        let bytes = serde_json::to_vec(&*message).unwrap_or_default();
-        let _ = send(
-            &self.socket,
-            &bytes,
-            SendFlags::DONTWAIT | SendFlags::NOSIGNAL,
-        );
+    pub(super) fn set_writers(&self, volume: &str, writers: &[Writer]) {
+        let (_, unsent) = &mut *self.state.lock();
+        unsent.insert(volume.to_owned(), writers.to_vec());
+    }
+
+    fn send(&self, change: impl FnOnce(&mut Heartbeat)) {
+        let (heartbeat, unsent) = &mut *self.state.lock();
+        change(heartbeat);
+        self.try_send(&Message::Heartbeat(heartbeat));
+        unsent.retain(|volume, writers| !self.try_send(&Message::Writers(volume.clone(), writers)));
+    }
+
+    /// Never waits, because fencing must not depend on the watchdog. Returns true if the message was sent.
+    fn try_send(&self, message: &Message<&Heartbeat, &[Writer]>) -> bool {
+        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        serde_json::to_vec(message).is_ok_and(|it| send(&self.socket, &it, flags).is_ok())
     }
 }
 
@@ -86,11 +101,13 @@ pub fn run_watchdog() -> io::Result<()> {
                 carry_out(&watchdog.on_exit(), &writers);
                 return Ok(());
             }
-            Ok(length) => {
-                let heartbeat;
-                (heartbeat, writers) = serde_json::from_slice(&buffer[..length])?;
-                watchdog.on_heartbeat(heartbeat, clock::monotonic())
-            }
+            Ok(length) => match serde_json::from_slice(&buffer[..length])? {
+                Message::Heartbeat(it) => watchdog.on_heartbeat(it, clock::monotonic()),
+                Message::Writers(volume, current) => {
+                    writers.insert(volume, current);
+                    continue;
+                }
+            },
             Err(_) => watchdog.on_silence(clock::monotonic()),
         };
         if actions.kill {
@@ -103,24 +120,45 @@ pub fn run_watchdog() -> io::Result<()> {
     }
 }
 
-/// Thaws and freezes. That fails only if a container has ended.
+/// Thaws and freezes. The next keeper adopts the fences, and retries what fails.
 fn carry_out(actions: &Actions, writers: &Writers) {
-    for cgroup in &actions.thaw {
+    let fenced = actions.fence.iter().filter_map(|it| writers.get(it));
+    let fenced = Vec::from_iter(fenced.flatten().filter(|it| freezer::is_alive(it)));
+    let is_fenced = |cgroup: &PathBuf| fenced.iter().any(|it| it.cgroup == *cgroup);
+    for cgroup in actions.thaw.iter().filter(|it| !is_fenced(it)) {
         let _ = freezer::set(cgroup, false);
     }
-    for volume in &actions.fence {
-        // The next keeper takes these fences over.
-        let (freezer, reason) = (
-            Freezer::open(own_file(FROZEN), None),
-            Reason::Fence(volume.clone()),
-        );
-        for writer in writers
-            .get(volume)
-            .into_iter()
-            .flatten()
-            .filter(|it| freezer::is_alive(it))
-        {
-            let _ = freezer.freeze(&reason, std::slice::from_ref(writer));
+    for writer in fenced {
+        let _ = freezer::set(&writer.cgroup, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::testing;
+
+    #[test]
+    fn writers_are_sent_once_and_never_displace_a_heartbeat() {
+        let (socket, watchdog) = UnixDatagram::pair().unwrap();
+        watchdog.set_nonblocking(true).unwrap();
+        let heartbeats = Heartbeats {
+            socket: socket.into(),
+            state: Mutex::default(),
+        };
+        // Together they exceed the socket's buffer.
+        let directory = tempfile::tempdir().unwrap();
+        let writers = vec![testing::writer(directory.path(), "db"); 100];
+        (0..50).for_each(|it| heartbeats.set_writers(&it.to_string(), &writers));
+        let (mut buffer, mut counts) = (vec![0; MAX_MESSAGE_BYTES], [0, 0]);
+        for _ in 0..100 {
+            heartbeats.send_leases(BTreeMap::new());
+            while let Ok(length) = watchdog.recv(&mut buffer) {
+                let message: Message<Heartbeat, Vec<Writer>> =
+                    serde_json::from_slice(&buffer[..length]).unwrap();
+                counts[usize::from(matches!(message, Message::Writers(..)))] += 1;
+            }
         }
+        assert_eq!(counts, [100, 50]);
     }
 }

@@ -13,7 +13,7 @@ use flotilla_switch_protocol::keeper::Configuration;
 use flotilla_switch_protocol::lease::{RENEWAL_INTERVAL, SILENCE};
 use parking_lot::Mutex;
 
-use crate::context::{Context, spawn};
+use crate::context::{Context, Subject, spawn};
 use crate::error::{Error, Result};
 use crate::host::engine::Writer;
 use crate::host::freezer::{self, Reason};
@@ -87,6 +87,7 @@ pub(crate) fn enforce(context: &Context) {
         let (configuration, now) = (context.configuration(), clock::monotonic());
         let leases = fence.leases();
         let expired = leases.expired(&configuration, now);
+        let mut result = Ok(());
         for volume in &expired {
             // Freezing a container that the engine is just starting again would hang that start.
             for writer in fence
@@ -94,19 +95,15 @@ pub(crate) fn enforce(context: &Context) {
                 .into_iter()
                 .filter(freezer::is_alive)
             {
-                if let Err(error) = freezer.freeze(&Reason::Fence(volume.clone()), &[writer]) {
-                    *context.problem.lock() = Some(error.to_string());
-                }
+                result = result.and(freezer.freeze(&Reason::Fence(volume.clone()), &[writer]));
             }
         }
+        context.report(Subject::Fencing, result);
         for volume in &freezer.fenced() - &expired {
             freezer.thaw(&Reason::Fence(volume));
         }
-        let (expiries, writers) = (
-            leases.expiries(&configuration, now),
-            fence.writers.lock().clone(),
-        );
-        freezer.send_heartbeat(expiries, writers);
+        freezer.retry_thaws();
+        freezer.send_heartbeat(leases.expiries(&configuration, now));
         thread::sleep(CHECK_INTERVAL);
     }
 }
@@ -139,10 +136,10 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
         return fence.release(volume);
     }
     let writers = context.host.writers_of(volume, &fence.writers_of(volume))?;
-    fence
-        .writers
-        .lock()
-        .insert(volume.to_owned(), writers.clone());
+    let known = (fence.writers.lock()).insert(volume.to_owned(), writers.clone());
+    if known.as_ref() != Some(&writers) {
+        context.host.freezer.announce_writers(volume, &writers);
+    }
     match (duty, &*writers) {
         (Duty::Release | Duty::Watch, _) => Ok(()),
         (Duty::Kill, []) => fence.release(volume),
