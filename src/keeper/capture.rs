@@ -63,8 +63,23 @@ pub(crate) fn capture<'a>(
         (false, Some(budget)) => with_pause(host, stages, budget, held)?,
         (false, None) => pass(host, stages, false)?.capture,
     };
-    stages.values_mut().try_for_each(Stage::seal)?;
+    for (volume, stage) in stages {
+        stage.seal()?;
+        check_complete(volume, stage)?;
+    }
     Ok(capture)
+}
+
+/// Fails if a stage lacks an entry that it needs.
+fn check_complete(volume: &str, stage: &Stage) -> Result<()> {
+    match stage.unreadable.first_key_value() {
+        Some((path, why)) if !stage.may_be_partial => Err(Error::Unreadable {
+            volume: volume.to_owned(),
+            path: path.to_string(),
+            why: why.clone(),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// The result of a pass over all volumes.
@@ -83,14 +98,7 @@ fn pass(host: &Host, stages: &mut Stages, is_paused: bool) -> Result<Progress> {
     let (moment, mut changes, mut flushing) = (clock::monotonic(), 0, Duration::ZERO);
     for (volume, stage) in stages {
         let findings = stage.update(is_paused, &trust)?;
-        if let Some((path, why)) = stage
-            .unreadable
-            .first_key_value()
-            .filter(|_| !stage.may_be_partial)
-        {
-            let [volume, path, why] = [volume.clone(), path.to_string(), why.clone()];
-            return Err(Error::Unreadable { volume, path, why });
-        }
+        check_complete(volume, stage)?;
         changes += findings.changes;
         flushing += findings.flushing;
     }

@@ -94,12 +94,10 @@ impl Stage {
         Ok(self.findings)
     }
 
-    /// Completes the manifest after the last pass.
+    /// Completes the manifest after the last pass. That may find more unreadable files. A failure deletes the stage.
     pub(crate) fn seal(&mut self) -> io::Result<()> {
         if std::mem::take(&mut self.findings.has_clones) {
-            let (old, new) = self.manifests()?;
-            self.findings.digest = scan::hash_clones(old, new, Tree::open(&self.tree())?)?;
-            self.replace_manifest()?;
+            self.hash_clones().inspect_err(|_| self.discard())?;
         }
         Ok(())
     }
@@ -164,6 +162,20 @@ impl Stage {
             recheck,
         };
         pass.run(&Tree::open(&self.source)?, &mut self.unreadable)
+    }
+
+    fn hash_clones(&mut self) -> io::Result<()> {
+        let (known, tree) = (self.unreadable.len(), self.tree());
+        fs::remove_file(self.file(MARKER))?;
+        self.findings.digest =
+            scan::hash_clones(self.manifests()?, Tree::open(&tree)?, &mut self.unreadable)?;
+        self.replace_manifest()?;
+        if self.unreadable.len() > known {
+            let copy = TreeWriter::open(&tree, IdMap::default())?;
+            self.findings.digest = scan::omit(self.manifests()?, copy, &mut self.unreadable)?;
+            self.replace_manifest()?;
+        }
+        fs::write(self.file(MARKER), &self.marker)
     }
 
     fn manifests(&self) -> io::Result<(Reader, Writer)> {

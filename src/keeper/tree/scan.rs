@@ -132,20 +132,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Notes a failure to read an entry. Fails if that is the whole volume, if too many have failed, or if another attempt
-    /// may succeed.
     fn readable<T>(&mut self, path: &TreePath, result: io::Result<T>) -> io::Result<Option<T>> {
-        match result {
-            Err(error)
-                if *path != TreePath::default()
-                    && !is_transient(&error)
-                    && self.unreadable.len() < MAX_UNREADABLE =>
-            {
-                self.unreadable.insert(path.clone(), error.to_string());
-                Ok(None)
-            }
-            other => other.map(Some),
-        }
+        readable(self.unreadable, path, result)
     }
 
     fn remove_while(&mut self, is_gone: impl Fn(&TreePath) -> bool) -> io::Result<()> {
@@ -312,8 +300,13 @@ impl Scan<'_> {
     }
 }
 
-/// Completes a manifest with the blocks of the files that were cloned into `copy`.
-pub(crate) fn hash_clones(mut old: Reader, mut new: Writer, mut copy: Tree) -> io::Result<Digest> {
+/// Completes a manifest with the blocks of the files that were cloned into `copy`. If it finds `unreadable` ones, it lists
+/// parts of them, and [`omit`] must follow.
+pub(crate) fn hash_clones(
+    (mut old, mut new): (Reader, Writer),
+    mut copy: Tree,
+    unreadable: &mut Unreadable,
+) -> io::Result<Digest> {
     let mut buffer = vec![0; BLOCK_BYTES];
     while let Some((entry, mut source)) = old.entry_if(|_| true)? {
         let is_unhashed = std::mem::take(&mut source.is_unhashed);
@@ -321,14 +314,57 @@ pub(crate) fn hash_clones(mut old: Reader, mut new: Writer, mut copy: Tree) -> i
         match entry.kind {
             Kind::File { size } if is_unhashed => {
                 let file = copy.read(&entry.path)?;
-                read_blocks(&file, size, &mut buffer, |block, _| new.block(block))?.map_err(
-                    |error| io::Error::new(error.kind(), format!("{}: {error}", entry.path)),
-                )?;
+                let read = read_blocks(&file, size, &mut buffer, |block, _| new.block(block))?;
+                readable(unreadable, &entry.path, read).map_err(|error| {
+                    io::Error::new(error.kind(), format!("{}: {error}", entry.path))
+                })?;
             }
             _ => new.copy_blocks(&mut old, u64::MAX)?,
         }
     }
     new.finish()
+}
+
+/// Removes the `unreadable` files from a copy and its manifest. Their other names become unreadable too.
+pub(crate) fn omit(
+    (mut old, mut new): (Reader, Writer),
+    mut copy: TreeWriter,
+    unreadable: &mut Unreadable,
+) -> io::Result<Digest> {
+    while let Some((entry, source)) = old.entry_if(|_| true)? {
+        let first = match &entry.kind {
+            Kind::HardLink(first) => first,
+            _ => &entry.path,
+        };
+        if let Some(why) = unreadable.get(first).cloned() {
+            copy.remove(&entry.path)?;
+            unreadable.insert(entry.path, why);
+        } else {
+            new.entry(&entry, source)?;
+            new.copy_blocks(&mut old, u64::MAX)?;
+        }
+    }
+    new.finish()
+}
+
+/// Notes a failure to read an entry. Fails if that is the whole volume, if too many have failed, or if another attempt may
+/// succeed.
+fn readable<T>(
+    unreadable: &mut Unreadable,
+    path: &TreePath,
+    result: io::Result<T>,
+) -> io::Result<Option<T>> {
+    match result {
+        Err(error)
+            if *path != TreePath::default()
+                && !is_transient(&error)
+                && unreadable.len() < MAX_UNREADABLE =>
+        {
+            unreadable.insert(path.clone(), error.to_string());
+            Ok(None)
+        }
+        other => other.map(Some),
+    }
 }
 
 /// Calls `each` with the blocks of a file that are not all zeros. Holes are not read. The inner error is that of

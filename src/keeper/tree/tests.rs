@@ -11,6 +11,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 
+use super::manifest::{Reader, Writer, digest_of};
 use super::trust::{SETTLING_TIME, Trust};
 use super::{BLOCK_BYTES, IdMap, TreePath};
 use crate::host::clock;
@@ -213,6 +214,47 @@ fn files_that_seem_unchanged_are_rechecked() {
         fixture.stage.recheck_period = Some(period);
         assert_eq!(fixture.capture(), expected);
     }
+}
+
+#[test]
+fn an_unreadable_clone_is_left_out_with_all_its_names() {
+    let mut fixture = Fixture::new();
+    let [bad, link, good] = ["bad", "link", "sound"].map(|it| fixture.volume.join(it));
+    fs::write(&bad, "lost").unwrap();
+    fs::hard_link(&bad, &link).unwrap();
+    fs::write(&good, "kept").unwrap();
+    while fixture.capture() > 0 {
+        std::thread::sleep(SETTLING_TIME);
+    }
+    // This is the manifest after a pass that has cloned every file.
+    let (manifest, next) = (fixture.stage.manifest(), fixture.stage.file("cloned"));
+    let (mut old, mut new) = (
+        Reader::open(&manifest).unwrap(),
+        Writer::create(&next).unwrap(),
+    );
+    while let Some((entry, mut source)) = old.entry_if(|_| true).unwrap() {
+        source.is_unhashed = matches!(entry.kind, super::Kind::File { .. });
+        new.entry(&entry, source).unwrap();
+    }
+    new.finish().unwrap();
+    fs::rename(next, &manifest).unwrap();
+    // A directory can be opened, but not read.
+    let clone = fixture.stage.tree().join("bad");
+    fs::remove_file(&clone).unwrap();
+    fs::create_dir(&clone).unwrap();
+
+    fixture.capture();
+    let omitted = Vec::from_iter(fixture.stage.unreadable.keys().map(TreePath::to_string));
+    assert_eq!(omitted, ["/bad", "/link"]);
+    let (digest, stage) = (fixture.stage.digest(), fixture.stage.tree());
+    assert_eq!(digest_of(Reader::open(&manifest).unwrap()).unwrap(), digest);
+    let mut expected = content(&fixture.volume);
+    expected.retain(|path, _| !path.ends_with("bad") && !path.ends_with("link"));
+    assert_eq!(content(&stage), expected);
+
+    fixture.stage.unreadable.clear();
+    fixture.capture();
+    assert_eq!(content(&stage), content(&fixture.volume));
 }
 
 #[test]
