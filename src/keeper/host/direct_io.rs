@@ -15,6 +15,10 @@ const RINGS: [&str; 2] = ["[aio]", "[io_uring]"];
 
 /// Returns the devices and inodes of the files.
 pub(crate) fn asynchronous_files(writers: &[Writer]) -> io::Result<BTreeSet<(u64, u64)>> {
+    find(Path::new("/proc"), writers)
+}
+
+fn find(processes: &Path, writers: &[Writer]) -> io::Result<BTreeSet<(u64, u64)>> {
     let mut files = BTreeSet::new();
     let mut cgroups = Vec::from_iter(writers.iter().map(|it| it.cgroup.clone()));
     while let Some(cgroup) = cgroups.pop() {
@@ -25,7 +29,7 @@ pub(crate) fn asynchronous_files(writers: &[Writer]) -> io::Result<BTreeSet<(u64
             .filter(|it| it.file_type().is_ok_and(|it| it.is_dir()));
         cgroups.extend(nested.map(fs::DirEntry::path));
         for pid in unless_ended(fs::read_to_string(cgroup.join("cgroup.procs")))?.lines() {
-            let process = Path::new("/proc").join(pid);
+            let process = processes.join(pid);
             let maps = unless_ended(fs::read(process.join("maps")))?;
             let maps = String::from_utf8_lossy(&maps);
             if RINGS.iter().any(|it| maps.contains(it)) {
@@ -66,7 +70,12 @@ fn unless_ended<T: Default>(result: io::Result<T>) -> io::Result<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+
+    use rustix::pipe::{PipeFlags, pipe_with};
+
     use super::*;
+    use crate::host::testing;
 
     #[test]
     fn only_direct_writes_count() {
@@ -79,5 +88,50 @@ mod tests {
         ] {
             assert_eq!(writes_directly(&details(flags)), expected, "{flags:?}");
         }
+    }
+
+    #[test]
+    fn the_files_of_processes_with_a_ring_are_found_in_nested_cgroups() {
+        // Not every file system has direct I/O, but a pipe takes the same flag.
+        let [direct, buffered] = [PipeFlags::DIRECT, PipeFlags::empty()]
+            .map(|it| pipe_with(it | PipeFlags::CLOEXEC).unwrap());
+        let [direct_id, buffered_id] = [&direct.1, &buffered.1].map(|it| {
+            let stat = rustix::fs::fstat(it).unwrap();
+            (stat.st_dev, stat.st_ino)
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let (process, writers) = (
+            directory.path().join("7"),
+            [testing::writer(directory.path(), "db")],
+        );
+        let nested = writers[0].cgroup.join("nested");
+        [&process, &nested]
+            .iter()
+            .for_each(|it| fs::create_dir(it).unwrap());
+        // Process 6 has ended, and process 7 has the descriptors of this one.
+        fs::write(nested.join("cgroup.procs"), "6\n7\n").unwrap();
+        for name in ["fd", "fdinfo"] {
+            symlink(Path::new("/proc/self").join(name), process.join(name)).unwrap();
+        }
+        for (mapping, expected) in [
+            ("/[aio] (deleted)", true),
+            ("anon_inode:[io_uring]", true),
+            ("[heap]", false),
+        ] {
+            fs::write(
+                process.join("maps"),
+                format!("7f00-7f10 rw-s 00000000 00:12 345 {mapping}\n"),
+            )
+            .unwrap();
+            let found = find(directory.path(), &writers).unwrap();
+            assert_eq!(
+                [direct_id, buffered_id].map(|it| found.contains(&it)),
+                [expected, false],
+                "{mapping}"
+            );
+        }
+        fs::remove_file(process.join("maps")).unwrap();
+        fs::create_dir(process.join("maps")).unwrap();
+        find(directory.path(), &writers).unwrap_err();
     }
 }

@@ -73,6 +73,21 @@ fn no_error_is_an_empty_listing() {
 }
 
 #[test]
+fn only_failures_that_may_pass_are_retried() {
+    for (response, is_retried) in [
+        ((500, ""), true),
+        ((503, "<Code>SlowDown</Code>"), true),
+        ((429, ""), true),
+        ((400, "<Code>RequestTimeout</Code>"), true),
+        ((400, ""), false),
+        ((403, ""), false),
+    ] {
+        let (result, _) = exchange(&[response, (200, "")], |it| it.write("index/ab", &[]));
+        assert_eq!(result.is_ok(), is_retried, "{response:?}");
+    }
+}
+
+#[test]
 fn a_new_file_never_replaces_another() {
     let missing = (404, "<Code>NoSuchKey</Code>");
     let rows: [(&[(u16, &str)], bool); 6] = [
