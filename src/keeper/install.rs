@@ -13,12 +13,10 @@ use crate::backup::RESTORED;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::host::{Host, clock, files, own_file};
-use crate::replica::store::TREE;
+use crate::replica::store::{INODE, TREE};
 
 /// The pairing of the last copy that was installed for each volume.
 const INSTALLED: &str = "installed";
-/// The inode of the new data's directory, which shows whether that is in its volume already.
-const INODE: &str = "inode.json";
 
 pub(crate) fn install(context: &Context, installation: &Installation) -> Result<()> {
     let (host, volume) = (&context.host, &installation.volume);

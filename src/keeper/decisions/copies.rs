@@ -22,6 +22,9 @@ pub struct Generation {
     /// What scrubs have found. Version 0.3.0 did not scrub.
     #[serde(default)]
     pub health: Health,
+    /// Its journal is committed, but has yet to be applied, which may reveal damage.
+    #[serde(skip)]
+    pub is_unapplied: bool,
 }
 
 /// What is known about the files of a copy.
@@ -131,6 +134,7 @@ mod tests {
                 identity: String::new(),
                 digest: 0,
                 taken: at(0),
+                is_unapplied: false,
                 health: health.clone(),
             };
             let copies = [("data".to_owned(), Some(generation))].into();

@@ -108,6 +108,7 @@ impl Grants {
         }
         let status = |(volume, generation): (String, Option<Generation>)| {
             let mut status = CopyStatus::default();
+            let is_unapplied = generation.as_ref().is_some_and(|it| it.is_unapplied);
             if let Some(generation) = generation {
                 status.pairing = generation.pairing;
                 status.identity = Some(generation.identity);
@@ -117,9 +118,10 @@ impl Grants {
             }
             if let Some(standby) = standbys.get(&volume) {
                 let grant = self.of(&volume, now);
-                let is_sealed = standby.seal.is_some();
+                // A promotion must wait until it is known whether the last update has left the copy intact.
+                status.seal = standby.seal.filter(|_| !is_unapplied);
+                let is_sealed = status.seal.is_some();
                 status.earlier_silence = grant.earlier_silence;
-                status.seal = standby.seal;
                 status.epoch = grant.grantor.epoch;
                 status.silence = grant.grantor.silence(now);
                 status.is_fenced = grant.grantor.is_fenced(standby.epoch, is_sealed, now);
@@ -210,5 +212,24 @@ mod tests {
     #[test]
     fn a_standby_without_its_records_confirms_no_fence() {
         assert!(!status(&mut Grants::default(), 1000).is_fenced);
+    }
+
+    #[test]
+    fn a_seal_is_confirmed_only_once_the_last_update_is_applied() {
+        let mut grants = Grants::default();
+        grants.request(&standby(None), "a", &request(PAIRING), at(0));
+        for (is_unapplied, expected) in [(true, (None, false)), (false, (Some(1), true))] {
+            let generation = Generation {
+                pairing: PAIRING,
+                identity: String::new(),
+                digest: 0,
+                taken: at(0),
+                health: Default::default(),
+                is_unapplied,
+            };
+            let copies = [("data".to_owned(), Some(generation))].into();
+            let status = &grants.status(&standby(Some(1)), copies, at(60), at(0))["data"];
+            assert_eq!((status.seal, status.is_fenced), expected);
+        }
     }
 }

@@ -100,7 +100,21 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
 
 /// Makes all writes to the file system of `path` survive a power cut.
 pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(File::open(path)?)?)
+    FileSystem::before_writes(path)?.sync()
+}
+
+/// A file system that is synced after many writes. The kernel reports a failed write only to the handles that were open at
+/// the time, once any other has been told.
+pub(crate) struct FileSystem(File);
+
+impl FileSystem {
+    pub(crate) fn before_writes(path: &Path) -> io::Result<Self> {
+        File::open(path).map(Self)
+    }
+
+    pub(crate) fn sync(self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(self.0)?)
+    }
 }
 
 /// Returns the names in a directory, which may be missing.

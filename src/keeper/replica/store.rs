@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::net::{Shutdown, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,11 +24,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::{Claim, Claims};
 use crate::error::{Error, Result};
-use crate::host::files;
+use crate::host::clock;
+use crate::host::files::{self, FileSystem};
 use crate::tree::manifest::{Digest, Reader, Writer};
 use crate::tree::{IdMap, Space, TreeWriter, delta, remove_all};
 
 pub(crate) const TREE: &str = "tree";
+/// The inode of a tree that is being installed, which shows whether that is in its volume already.
+pub(crate) const INODE: &str = "inode.json";
 const MANIFEST: &str = "manifest";
 const NEXT_MANIFEST: &str = "manifest.next";
 const JOURNAL: &str = "journal";
@@ -74,7 +78,7 @@ impl Store {
         }
         store.drop_unreadable_commits()?;
         for (_, commit) in store.commits()? {
-            store.publish(commit);
+            store.publish_unapplied(commit);
         }
         Ok(store)
     }
@@ -89,9 +93,11 @@ impl Store {
         offers: &[Offer],
         sender: Option<TcpStream>,
     ) -> Result<Transaction<'_>> {
+        let offered = clock::wall();
         let claim = self.claim(offers.iter().map(|it| &*it.volume))?;
         let mut parts = Vec::new();
         for offer in offers {
+            self.delete_if_installed(&offer.volume)?;
             let before = self
                 .generations
                 .lock()
@@ -120,6 +126,7 @@ impl Store {
         Ok(Transaction {
             store: self,
             parts,
+            offered,
             space: 0,
             committed: None,
             _claim: claim,
@@ -168,13 +175,22 @@ impl Store {
 
     /// Applies the commits that an interrupted or failed transaction has left.
     pub(crate) fn complete_commits(&self) -> Result<()> {
-        for (file, commit) in self.commits()? {
+        self.complete_commits_of(|_| true)
+    }
+
+    /// Applies the commits that have any of these volumes, also after one has failed.
+    fn complete_commits_of(&self, is_wanted: impl Fn(&String) -> bool) -> Result<()> {
+        let complete = |(file, commit): (PathBuf, Commit)| {
             let _claim = self.claims.take(commit.keys().cloned());
-            if files::load(&file)?.as_ref() == Some(&commit) {
-                self.apply(&file, &commit)?;
+            match files::load(&file)?.as_ref() == Some(&commit) {
+                true => self.apply(&file, &commit),
+                false => Ok(()),
             }
-        }
-        Ok(())
+        };
+        let all = self.commits()?.into_iter();
+        all.filter(|(_, it)| it.keys().any(&is_wanted))
+            .map(complete)
+            .fold(Ok(()), Result::and)
     }
 
     /// Takes copies for exclusive use, and ends any update in progress.
@@ -201,7 +217,7 @@ impl Store {
                 return Ok(claim);
             }
             drop(claim);
-            self.complete_commits()?;
+            self.complete_commits_of(|it| volumes.contains(it))?;
         }
     }
 
@@ -267,6 +283,7 @@ impl Store {
         for (volume, generation) in commit {
             let (path, mut generation) = (self.path(volume), generation.clone());
             if fs::exists(path.join(JOURNAL))? {
+                let file_system = FileSystem::before_writes(&path)?;
                 match self.replay(&path) {
                     Err(error) if is_damage(&error) => {
                         // It would fail for ever. A scrub finds out what is missing.
@@ -278,7 +295,7 @@ impl Store {
                     }
                     replayed => replayed?,
                 }
-                files::sync_file_system(&path)?;
+                file_system.sync()?;
                 fs::remove_file(path.join(JOURNAL))?;
             }
             files::unless_missing(fs::rename(path.join(NEXT_MANIFEST), path.join(MANIFEST)))?;
@@ -309,6 +326,24 @@ impl Store {
     fn publish(&self, commit: Commit) {
         let generations = commit.into_iter().map(|(volume, it)| (volume, Some(it)));
         self.generations.lock().extend(generations);
+    }
+
+    fn publish_unapplied(&self, mut commit: Commit) {
+        commit.values_mut().for_each(|it| it.is_unapplied = true);
+        self.publish(commit);
+    }
+
+    /// Deletes the rest of a copy whose installation was interrupted, and given up, after its tree had left.
+    fn delete_if_installed(&self, volume: &str) -> Result<()> {
+        let (record, tree) = (self.path(volume).join(INODE), self.path(volume).join(TREE));
+        if !fs::exists(&record)? {
+            return Ok(());
+        }
+        let found = files::unless_missing(fs::metadata(tree))?.map(|it| it.ino());
+        match found.is_some() && files::load(&record).is_ok_and(|it| it == found) {
+            true => Ok(()),
+            false => self.delete(volume),
+        }
     }
 
     fn delete(&self, volume: &str) -> Result<()> {
@@ -372,9 +407,14 @@ impl Held<'_> {
         let next = self.store.path(self.volume).join(NEXT_MANIFEST);
         File::open(&next)?.sync_all()?;
         files::sync_parent(&next)?;
+        // Another scrub in progress must notice this.
+        let suspicions = self.generation.health.suspicions.wrapping_add(1);
         let generation = Generation {
             digest,
-            health,
+            health: Health {
+                suspicions,
+                ..health
+            },
             ..self.generation.clone()
         };
         let commit = Commit::from([(self.volume.to_owned(), generation)]);
@@ -388,6 +428,8 @@ impl Held<'_> {
 pub(crate) struct Transaction<'a> {
     store: &'a Store,
     parts: Vec<Part>,
+    /// When the generation was offered, since 1970.
+    offered: Duration,
     /// The most disk space that applying the journals may take.
     space: u64,
     committed: Option<(PathBuf, Commit)>,
@@ -472,7 +514,9 @@ impl Transaction<'_> {
                 pairing: offer.pairing,
                 identity: offer.identity.clone(),
                 digest: after.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?,
-                taken,
+                // The age may have been delayed behind the data.
+                taken: taken.min(self.offered),
+                is_unapplied: false,
                 health: health.clone().updated(),
             };
             commit.insert(offer.volume.clone(), generation);
@@ -480,7 +524,7 @@ impl Transaction<'_> {
         let (file, saved) = store.save_commit(&commit);
         // Even after an error, the file may exist. The journals must then stay.
         if fs::exists(&file).unwrap_or(true) {
-            store.publish(commit.clone());
+            store.publish_unapplied(commit.clone());
             self.committed = Some((file, commit));
         }
         Ok(saved?)

@@ -1,5 +1,6 @@
 //! Sends random trees to a store, with broken streams and crashes.
 
+use std::cell::Cell;
 use std::fs;
 use std::io::Read as _;
 use std::net::TcpListener;
@@ -10,8 +11,10 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::scrub::{check_manifest, scrub};
-use super::store::{Offer, Store, TREE};
+use super::store::{INODE, Offer, Store, TREE};
 use crate::backup::checksum::Checksum;
+use crate::error::Error;
+use crate::host::{clock, files};
 use crate::tree::manifest::Reader;
 use crate::tree::tests::{Fixture, content, describe, rounds};
 use crate::tree::{BLOCK_BYTES, IdMap, Tree, TreeWriter, delta};
@@ -161,6 +164,106 @@ fn a_copy_is_not_trusted_while_its_update_fails() {
     fs::remove_dir(obstacle).unwrap();
     store.complete_commits().unwrap();
     assert_eq!(damage_of(&store), None);
+}
+
+#[test]
+fn a_scrub_does_not_clear_the_damage_that_another_one_has_just_found() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    for name in ["a", "b"] {
+        fs::write(fixture.volume.join(name), "content").unwrap();
+    }
+    let store = open(&standby);
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+    let checks = Cell::new(0);
+    let is_wanted = || {
+        // The first file has been read by then.
+        if checks.replace(checks.get() + 1) == 4 {
+            fs::write(standby.join("copies/data/tree/a"), "damaged").unwrap();
+            scrub(&store, "data", &|| true).unwrap_err();
+        }
+        true
+    };
+    scrub(&store, "data", &is_wanted).unwrap_err();
+    assert!(damage_of(&store).is_some());
+}
+
+#[test]
+fn a_slow_transfer_does_not_make_a_copy_seem_newer() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    let (store, bytes) = (open(&standby), changes(&mut fixture, &standby));
+    let mut transaction = store.begin(&offer("first"), None).unwrap();
+    let offered = clock::wall();
+    transaction.receive(0, &mut &bytes[..]).unwrap();
+    // The age has been on its way for a minute.
+    transaction
+        .commit(offered + Duration::from_mins(1))
+        .unwrap();
+    assert!(store.generations()["data"].as_ref().unwrap().taken <= offered);
+}
+
+#[test]
+fn a_copy_that_an_interrupted_promotion_has_used_is_made_again() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    fs::write(fixture.volume.join("file"), "content").unwrap();
+    let whole = changes(&mut fixture, &standby);
+    deliver(&open(&standby), &whole).unwrap();
+    let interrupted = open(&standby).consume("data", 1, |copy| {
+        files::save(&copy.join(INODE), &fs::metadata(copy.join(TREE))?.ino())?;
+        fs::rename(copy.join(TREE), standby.join("promoted"))?;
+        Err::<(), _>(Error::Cancelled)
+    });
+    interrupted.unwrap_err();
+    let store = open(&standby);
+    assert_eq!(
+        store.begin(&offer("first"), None).unwrap().digests(),
+        [None]
+    );
+    deliver(&store, &whole).unwrap();
+    assert!(!standby.join("copies/data").join(INODE).exists());
+}
+
+#[test]
+fn a_failing_update_does_not_hold_up_that_of_another_volume() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    let (store, whole) = (open(&standby), changes(&mut fixture, &standby));
+    for volume in ["a", "b"] {
+        let mut offers = offer("first");
+        volume.clone_into(&mut offers[0].volume);
+        let mut transaction = store.begin(&offers, None).unwrap();
+        transaction.receive(0, &mut &whole[..]).unwrap();
+        transaction.commit(Duration::ZERO).unwrap();
+    }
+    fs::create_dir(standby.join("copies/a/generation.json.new")).unwrap();
+    let restarted = Store::open(standby.clone(), IdMap::default()).unwrap();
+    let unapplied = |store: &Store| {
+        store
+            .generations()
+            .into_values()
+            .flatten()
+            .filter(|it| it.is_unapplied)
+            .count()
+    };
+    assert_eq!([&store, &restarted].map(unapplied), [2, 2]);
+    store.complete_commits().unwrap_err();
+    assert!(!standby.join("commits/b.json").exists());
+    assert_eq!(unapplied(&store), 0);
+}
+
+#[test]
+fn a_stage_that_cannot_be_read_counts_as_damaged() {
+    let mut fixture = Fixture::new();
+    fs::write(fixture.volume.join("file"), "content").unwrap();
+    fixture.capture();
+    let stage = &fixture.stage;
+    fs::write(stage.tree().join("file"), "").unwrap();
+    let manifests = (Reader::default(), Reader::open(&stage.manifest()).unwrap());
+    let content = (Tree::open(&stage.tree()).unwrap(), stage.digest());
+    let error = delta::send(manifests, content, &mut Vec::new()).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
 }
 
 #[test]

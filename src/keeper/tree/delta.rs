@@ -67,7 +67,8 @@ impl Change {
     }
 }
 
-/// Writes the changes from `base` to `current`, which describes `tree` and has this digest.
+/// Writes the changes from `base` to `current`, which describes `tree` and has this digest. Fails with
+/// `InvalidData` if the tree is damaged.
 pub(crate) fn send(
     (mut base, mut current): (Reader, Reader),
     (mut tree, digest): (Tree, Digest),
@@ -106,10 +107,15 @@ pub(crate) fn send(
                 emit(Some(Change::Punch(old.index)), &[])?;
             }
             if base.block_if(|index| index == block.index)? != Some(block) {
-                let open = file.take().map_or_else(|| tree.read(&entry.path), Ok)?;
+                let unreadable =
+                    |error| invalid(format!("cannot read the staged {}: {error}", entry.path));
+                let open = file
+                    .take()
+                    .map_or_else(|| tree.read(&entry.path), Ok)
+                    .map_err(unreadable)?;
                 let data = &mut buffer[..length_of(block.index, size)];
                 let offset = super::offset_of(block.index);
-                open.read_exact_at(data, offset)?;
+                open.read_exact_at(data, offset).map_err(unreadable)?;
                 writeback.advance(file.insert(open), offset, data.len())?;
                 if Block::of(block.index, data) != Some(block) {
                     return Err(invalid(format!("the staged {} is damaged", entry.path)));

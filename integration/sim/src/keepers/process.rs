@@ -195,6 +195,7 @@ impl Process {
                     identity,
                     digest: 0,
                     taken,
+                    is_unapplied: false,
                     health: health.updated(),
                 },
             });
