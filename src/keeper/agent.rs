@@ -3,6 +3,7 @@
 //! **Invariant**: only one keeper at a time uses the keeper's volume.
 
 use std::fs::File;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::{io, process, thread};
 use flotilla_agent::identity::Identity;
 use flotilla_agent::{Agent, Inheritance, Notifier};
 use flotilla_switch_protocol::agent::{Kind, PublicKey};
-use flotilla_switch_protocol::keeper::{Configuration, Status, own_volume};
+use flotilla_switch_protocol::keeper::{Configuration, STATE_DIRECTORY, Status, own_volume};
 use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
 
@@ -19,6 +20,7 @@ use crate::context::{Context, Subject, spawn};
 use crate::error::Result;
 use crate::host::watchdog::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
+use crate::replica::store::Store;
 use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
 use crate::{backup, jobs, recovery, server};
@@ -138,6 +140,8 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
     spawn(context, |it| scrub::keep_scrubbing(it))?;
     spawn(context, server::run)?;
     spawn(context, |it| clean_up(it))?;
+    // A full or failing disk must not end the keeper. The next one checks again.
+    let _ = backup::inbox::clear_after_reboot(Path::new(STATE_DIRECTORY), clock::boot());
     loop {
         fence::start_renewals(context)?;
         rounds::start_due(context)?;
@@ -149,15 +153,19 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
 fn clean_up(context: &Context) {
     loop {
         rounds::check_identities(context);
-        let result = context.resume_writers().and(delete_leftovers(context));
+        let resumed = context.resume_writers();
+        let result = resumed.and(context.store().and_then(|store| {
+            store
+                .complete_commits()
+                .and(delete_leftovers(context, store))
+        }));
         context.report(Subject::Cleanup, result);
         thread::sleep(CLEANUP_INTERVAL);
     }
 }
 
 /// Deletes the copies and stages that are no longer needed.
-fn delete_leftovers(context: &Context) -> Result<()> {
-    let store = context.store()?;
+fn delete_leftovers(context: &Context, store: &Store) -> Result<()> {
     for volume in &context.configuration().discarded {
         store.discard(volume, || {
             context.configuration().discarded.contains(volume)
@@ -180,8 +188,7 @@ fn delete_leftovers(context: &Context) -> Result<()> {
             }
         }
     }
-    backup::resumption::expire()?;
-    store.complete_commits()
+    backup::resumption::expire()
 }
 
 /// Returns the private key, and creates it at the first start.

@@ -10,12 +10,14 @@
 //! | `archive`, `source`, `restore` | writing and reading snapshots |
 //! | `checksum` | what a snapshot must contain |
 //! | `resumption` | interrupted restores |
+//! | `inbox` | the cluster's state |
 //! | `integrity` | lost and damaged packs |
 //! | `storage`, `s3`, `remote`, `retry` | where its files are |
 
 mod archive;
 pub(crate) mod checksum;
 mod error;
+pub(crate) mod inbox;
 mod integrity;
 pub(crate) mod remote;
 mod repository;
@@ -31,12 +33,15 @@ mod worker;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_keeper_decisions::jobs;
-use flotilla_switch_protocol::keeper::{Consistency, INBOX, Job, Location, Outcome, Peer, Source};
+use flotilla_switch_protocol::keeper::{
+    Consistency, Job, Location, Outcome, Peer, STATE_DIRECTORY, Source,
+};
 
 use self::archive::Staged;
 use self::worker::Order;
@@ -44,8 +49,7 @@ pub use self::worker::run_worker;
 use crate::capture::{Stages, capture};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::host::{clock, files, hook, own_file};
-use crate::tree::remove_all;
+use crate::host::{clock, files, hook};
 
 /// The subcommand that runs a worker.
 pub const WORKER_COMMAND: &str = "worker";
@@ -111,6 +115,7 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
             }
             resumption::take(&context.host, volume, &directory)?;
             fs::create_dir_all(&directory)?;
+            let file_system = files::FileSystem::before_writes(&directory)?;
             order.target = Some((directory.clone(), context.host.ids()?));
             let outcome = work(context, id, &order).inspect_err(|_| {
                 if directory.join(restore::SNAPSHOT).exists() {
@@ -118,15 +123,16 @@ pub(crate) fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
                     let _ = resumption::keep(&context.host, volume, &directory);
                 }
             })?;
-            files::sync_file_system(&directory)?;
+            file_system.sync()?;
             files::save(&directory.join(COMPLETE), &outcome)?;
             Ok(outcome)
         }
         Job::SaveState(..) => {
             let _turn = take_turn();
+            let volume = Path::new(STATE_DIRECTORY);
             let outcome = work(context, id, &order);
             // It contains the cluster's key.
-            remove_all(&own_file(INBOX))?;
+            inbox::clear(volume)?;
             outcome
         }
         Job::Verify(..) | Job::Prune(_) | Job::PruneInPlace(_) => {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_agent::identity::Identity;
 use flotilla_switch_protocol::agent::Secret;
-use flotilla_switch_protocol::keeper::{Creation, INBOX, Job, Location, Outcome, Peer, Repository};
+use flotilla_switch_protocol::keeper::{
+    Creation, INBOX, Job, Location, Outcome, Peer, Repository, STATE_DIRECTORY,
+};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::{Deserialize, Serialize};
@@ -16,7 +18,7 @@ use super::archive::{self, Staged};
 use super::error::{Error, Result};
 use super::repository::{self, Access};
 use super::storage::{Directory, Storage};
-use super::{integrity, remote, restore, retry, s3};
+use super::{inbox, integrity, remote, restore, retry, s3};
 use crate::host::{files, own_file};
 use crate::tree::IdMap;
 
@@ -105,15 +107,11 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
                 .map(Outcome::Snapshots)
         }
         (Job::SaveState(repository, prefix, retention), _) => {
-            let inbox = own_file(INBOX);
-            let parts = files::names_in(&inbox)?
-                .into_iter()
-                .filter(|it| it.starts_with(prefix));
-            let parts: Vec<_> = parts.map(|name| inbox.join(name)).collect();
+            let parts = inbox::parts(Path::new(STATE_DIRECTORY), prefix)?;
             archive::save_state(
                 &access(repository),
                 &parts,
-                &inbox.join("whole"),
+                &own_file(INBOX).join("whole"),
                 *retention,
             )
             .map(done)
