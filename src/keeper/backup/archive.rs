@@ -1,6 +1,7 @@
 //! Writes snapshots.
 //!
-//! **Invariant**: a snapshot has every entry of its stage, and the volumes of a backup get their snapshots together.
+//! **Invariant**: a snapshot is written only once it is known to match its stage, and the volumes of a backup get their
+//! snapshots together.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -95,7 +96,8 @@ pub(super) fn save_volumes<'a>(
     sources: &BTreeMap<String, Source>,
     staged: impl IntoIterator<Item = &'a Staged>,
 ) -> Result<Vec<Snapshot>> {
-    let (lost, mut ids, mut saved) = (integrity::inspect(access)?, Vec::new(), Vec::new());
+    let paths = Vec::from_iter(sources.keys().map(|it| path_of(it)));
+    let (lost, mut ids, mut saved) = (integrity::inspect(access, &paths)?, Vec::new(), Vec::new());
     let result = sources
         .iter()
         .zip(staged)
@@ -131,7 +133,14 @@ pub(super) fn save_volumes<'a>(
         }
         // After a failure this deletes something only if the retention was lowered, which frees a full repository.
         let may_expire = lost.is_none() && !integrity::is_marked(access)?;
-        let mut expiring = sources.iter().filter(|_| may_expire);
+        let is_suspect = |volume: &str| {
+            saved
+                .iter()
+                .any(|it| it.volume == volume && !it.warnings.is_empty())
+        };
+        let mut expiring = sources
+            .iter()
+            .filter(|(it, _)| may_expire && !is_suspect(it));
         expiring.try_for_each(|(volume, source)| {
             let forget = |it| repository.forget(&path_of(volume), Some(source.created_millis), it);
             source.retention.map_or(Ok(()), forget)
@@ -215,19 +224,24 @@ fn save_volume(
         .map(|it| it.total_files_processed + it.total_dirs_processed);
     let mismatch = readings.first_mismatch(Reader::open(&staged.manifest)?)?;
     if mismatch.is_some() || counted != Some(checksum.entries + 2) {
-        let deleted = repository.inner.delete_snapshots(&[saved.id]);
-        deleted.map_err(|it| repository.backend.explain(it))?;
         return Err(Error::DamagedStage(
             mismatch.unwrap_or_default().to_string(),
         ));
     }
-    Ok((
-        saved.id,
-        Snapshot {
-            needs_trial,
-            ..describe(&saved, volume)
-        },
-    ))
+    repository.publish_snapshot()?;
+    let mut snapshot = Snapshot {
+        needs_trial,
+        ..describe(&saved, volume)
+    };
+    let later = earlier.last().filter(|it| it.time > saved.time);
+    snapshot.warnings.extend(later.map(|it| {
+        format!(
+            "the earlier snapshot {:.8} has a later time, so a restore would choose it, and no snapshot expires: check \
+             the clocks of the nodes",
+            it.id.to_hex().as_str()
+        )
+    }));
+    Ok((saved.id, snapshot))
 }
 
 /// Saves the cluster's state, which consists of `parts`. They are joined in the directory `scratch`.
@@ -251,15 +265,23 @@ pub(super) fn save_state(
     for part in parts {
         io::copy(&mut File::open(part)?, &mut whole)?;
     }
-    integrity::inspect(access)?;
+    integrity::inspect(access, &[])?;
     access.step(|repository| {
         let snapshot = draft(&repository, clock::wall())?;
         let repository = repository.map(|it| it.to_indexed_ids())?;
-        save(&repository, scratch, STATE_PATH, snapshot, true)
+        save(&repository, scratch, STATE_PATH, snapshot, true)?;
+        repository.publish_snapshot()
     })?;
     match integrity::is_marked(access)? {
         false => access.step(|it| it.forget(STATE_PATH, None, retention)),
         true => Ok(()),
+    }
+}
+
+impl Repository<IndexedIdsStatus> {
+    fn publish_snapshot(&self) -> Result<()> {
+        let backend = &self.backend;
+        backend.publish_snapshot().map_err(|it| backend.explain(it))
     }
 }
 
@@ -274,7 +296,7 @@ fn draft(repository: &Repository, time: Duration) -> Result<SnapshotFile> {
     })
 }
 
-/// Saves a tree. With `reads_all`, nothing is taken over from the last snapshot.
+/// Saves a tree, but not yet its snapshot. With `reads_all`, nothing is taken over from the last snapshot.
 fn save(
     repository: &Repository<IndexedIdsStatus>,
     tree: &Path,

@@ -18,9 +18,15 @@ const EXPLANATION: &[u8] =
 /// No pack is shorter: that is the length of its header, and the header's encryption.
 const MIN_PACK_BYTES: u32 = 36;
 
-/// Removes lost packs from the index. Returns the snapshots that lack data, or `None` if none was ever lost.
-pub(super) fn inspect(access: &Access<'_>) -> Result<Option<Vec<SnapshotFile>>> {
+/// Fails unless a repository can be opened and inspected. The keeper of version 0.3.0 refuses to serve the marker.
+pub(super) fn probe(access: &Access<'_>) -> Result<()> {
+    access.step(|_| is_marked(access).map(drop))
+}
+
+/// Repairs the index before a backup of these paths. Returns the snapshots that lack data, or `None` if none was ever lost.
+pub(super) fn inspect(access: &Access<'_>, paths: &[String]) -> Result<Option<Vec<SnapshotFile>>> {
     access.step(|it| drop_lost_packs(&it))?;
+    access.step(|it| check_parents(it, paths))?;
     is_marked(access)?
         .then(|| access.step(incomplete_snapshots))
         .transpose()
@@ -90,10 +96,27 @@ fn drop_lost_packs(repository: &Repository) -> Result<()> {
             quarantine_if_damaged(repository, id)?;
         }
     }
-    (repository
-        .inner
-        .repair_index(&RepairIndexOptions::default(), false))
-    .map_err(failed)?;
+    repair_index(repository)
+}
+
+/// Notices a lost index file. A backup takes the directories of the last snapshot over, even if they are missing.
+fn check_parents(repository: Repository, paths: &[String]) -> Result<()> {
+    let own = repository.matching_snapshots(|it| it.hostname == repository.host_name)?;
+    let parent = |path: &String| own.iter().rfind(|it| it.paths.contains(path));
+    let mut walk = Walk::new(repository)?;
+    for snapshot in paths.iter().filter_map(parent) {
+        if !walk.is_complete(snapshot.tree)? {
+            (walk.repository.backend.storage).write(MARKER, &[EXPLANATION])?;
+            return repair_index(&walk.repository);
+        }
+    }
+    Ok(())
+}
+
+/// Makes the index list the packs that exist.
+fn repair_index<S: rustic_core::Open>(repository: &Repository<S>) -> Result<()> {
+    let repaired = (repository.inner).repair_index(&RepairIndexOptions::default(), false);
+    repaired.map_err(|it| repository.backend.explain(it))?;
     // `rustic_core` skips the packs that it cannot read.
     Ok(repository.backend.failure().map_or(Ok(()), Err)?)
 }

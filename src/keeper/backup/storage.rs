@@ -146,6 +146,8 @@ pub(super) struct Backend {
     failure: OnceLock<Failure>,
     /// The path of the key that the job has added.
     pub(super) new_key: OnceLock<String>,
+    /// The path and the content of a new snapshot, until it is [published](Self::publish_snapshot).
+    snapshot: OnceLock<(String, Vec<u8>)>,
 }
 
 impl Backend {
@@ -154,7 +156,16 @@ impl Backend {
             storage,
             failure: OnceLock::new(),
             new_key: OnceLock::new(),
+            snapshot: OnceLock::new(),
         }
+    }
+
+    /// Writes the snapshot that `rustic_core` has saved.
+    pub(super) fn publish_snapshot(&self) -> RusticResult<()> {
+        self.check_healthy()?;
+        let missing = || self.fail("no snapshot was made".to_owned());
+        let (path, bytes) = self.snapshot.get().ok_or_else(missing)?;
+        self.checked("write", path, self.storage.write(path, &[bytes]))
     }
 
     pub(super) fn failure(&self) -> Option<Failure> {
@@ -267,6 +278,8 @@ impl WriteBackend for Backend {
         }
         let written = match kind {
             FileType::Config => self.storage.write_new(&path, &parts),
+            FileType::Snapshot => (self.snapshot.set((path.clone(), parts.concat())))
+                .map_err(|_| io::Error::other("a step makes only one snapshot")),
             _ => self.storage.write(&path, &parts),
         };
         self.checked("write", &path, written)

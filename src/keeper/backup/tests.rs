@@ -15,15 +15,29 @@ use rustic_core::{ConfigOptions, Credentials, KeyOptions, RepositoryBackends, Re
 
 use super::archive::{Staged, save_volumes};
 use super::error::{Error, Result};
+use super::integrity::probe;
 use super::repository::{Access, Repository, connect};
 use super::restore::{restore, verify};
-use super::storage::{Backend, Directory, Range, Storage};
+use super::storage::{Backend, Directory, MARKER, QUARANTINE, Range, Storage};
 use crate::host::clock;
 use crate::tree::IdMap;
-use crate::tree::tests::{Fixture, describe, rounds};
+use crate::tree::tests::{Fixture, content, describe, rounds};
+use crate::tree::trust::SETTLING_TIME;
 
 /// A directory in which the write with this number fails, and whose lists include this many deleted snapshots.
-struct Failing(Directory, AtomicUsize, AtomicUsize);
+struct Failing(Directory, AtomicUsize, AtomicUsize, Refusal);
+
+/// Returns true if an operation on a path fails.
+type Refusal = fn(&str, &str) -> bool;
+
+impl Failing {
+    fn directory(&self, operation: &str, path: &str) -> io::Result<&Directory> {
+        match self.3(operation, path) {
+            true => Err(io::Error::other(format!("invalid path: {path:?}"))),
+            false => Ok(&self.0),
+        }
+    }
+}
 
 impl Storage for Failing {
     fn create(&self) -> io::Result<()> {
@@ -31,7 +45,7 @@ impl Storage for Failing {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
-        let mut listed = self.0.list(path)?;
+        let mut listed = self.directory("list", path)?.list(path)?;
         let fewer = |it: usize| it.checked_sub(1).filter(|_| path == "snapshots");
         if (self
             .2
@@ -50,7 +64,7 @@ impl Storage for Failing {
     fn write(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
         match self.1.fetch_sub(1, Ordering::Relaxed) {
             0 => Err(io::ErrorKind::StorageFull.into()),
-            _ => self.0.write(path, parts),
+            _ => self.directory("write", path)?.write(path, parts),
         }
     }
 
@@ -59,7 +73,7 @@ impl Storage for Failing {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.0.remove(path)
+        self.directory("remove", path)?.remove(path)
     }
 }
 
@@ -70,6 +84,9 @@ struct Setup {
     /// The volumes of a backup, which all have the fixture's content, and when they were created.
     volumes: (&'static [&'static str], i64),
     deleted_snapshots: usize,
+    refusal: Refusal,
+    /// How far the node's clock is behind.
+    clock_lag: Duration,
     last: u16,
     directory: (&'static str, &'static str),
 }
@@ -98,6 +115,8 @@ impl Setup {
             key,
             volumes: (&["data"], 0),
             deleted_snapshots: 0,
+            refusal: |_, _| false,
+            clock_lag: Duration::ZERO,
             last: 2,
             directory: ("node", "first"),
         }
@@ -109,6 +128,7 @@ impl Setup {
             directory,
             failing_write.into(),
             self.deleted_snapshots.into(),
+            self.refusal,
         );
         Access {
             storage: Arc::new(storage),
@@ -141,7 +161,11 @@ impl Setup {
         };
         let sources = names.iter().map(|it| ((*it).to_owned(), source.clone()));
         let directory = (self.directory.0.to_owned(), self.directory.1.to_owned());
-        let staged = Staged::of(&self.fixture.stage, clock::wall(), directory);
+        let staged = Staged::of(
+            &self.fixture.stage,
+            clock::wall() - self.clock_lag,
+            directory,
+        );
         save_volumes(
             &self.access(failing_write),
             &sources.collect(),
@@ -269,14 +293,19 @@ type Fault = fn(&Path, Vec<u8>) -> io::Result<()>;
 
 #[test]
 fn lost_or_damaged_data_is_uploaded_again() {
-    let faults: [Fault; 4] = [
+    let faults: [Fault; 5] = [
         |pack, _| fs::remove_file(pack),
         |pack, bytes| fs::write(pack, &bytes[..2]),
-        |pack, bytes| fs::write(pack, &bytes[..bytes.len() - 1]),
+        |pack, bytes| fs::write(pack, &bytes[..40]),
         |pack, bytes| fs::write(pack, [&[!bytes[0]], &bytes[1..]].concat()),
+        |pack, bytes| fs::write(pack, &bytes[..bytes.len() - 1]),
     ];
     // One pack has the content, and one has the directories.
-    for (number, fault) in (0..8).map(|it| (it, faults[it / 2])) {
+    for (number, has_trial) in (0..20).map(|it| (it / 2, it % 2 == 1)) {
+        // Only reading finds damage that leaves the size unchanged, and a restore does not read a pack's last byte.
+        if matches!((number / 2, has_trial), (3, false) | (4, true)) {
+            continue;
+        }
         let mut setup = Setup::new();
         fs::create_dir(setup.fixture.volume.join("directory")).unwrap();
         fs::write(setup.fixture.volume.join("directory/file"), "content").unwrap();
@@ -287,10 +316,10 @@ fn lost_or_damaged_data_is_uploaded_again() {
         let pack = setup
             .path
             .join(format!("data/{0:.2}/{0}", packs[number % 2].0));
-        fault(&pack, fs::read(&pack).unwrap()).unwrap();
-        // Only reading finds damage that leaves the size unchanged.
-        if number >= 6 {
-            verify(&setup.access(usize::MAX), "data").unwrap_err();
+        faults[number / 2](&pack, fs::read(&pack).unwrap()).unwrap();
+        if has_trial {
+            let trial = verify(&setup.access(usize::MAX), "data");
+            assert!(trial.is_err(), "{number}");
         }
         let next = setup.back_up(usize::MAX).unwrap().remove(0);
         assert!(
@@ -300,6 +329,75 @@ fn lost_or_damaged_data_is_uploaded_again() {
         verify(&setup.access(0), "data").unwrap();
         assert_eq!(setup.restored(), describe(&setup.fixture.volume));
     }
+}
+
+#[test]
+fn a_lost_index_is_noticed_with_or_without_its_packs() {
+    for lost in [&["index"][..], &["index", "data"]] {
+        let mut setup = Setup::new();
+        fs::create_dir(setup.fixture.volume.join("directory")).unwrap();
+        fs::write(setup.fixture.volume.join("directory/file"), "content").unwrap();
+        // The directory must stay unchanged in the stage.
+        while setup.fixture.capture() > 0 {
+            std::thread::sleep(SETTLING_TIME);
+        }
+        setup.back_up(usize::MAX).unwrap();
+        let storage = Directory(setup.path.clone());
+        let old = Vec::from_iter(lost.iter().map(|it| (*it, storage.list(it).unwrap())));
+        fs::write(setup.fixture.volume.join("other"), "more").unwrap();
+        setup.back_up(usize::MAX).unwrap();
+        for (directory, files) in old {
+            for (name, _) in files {
+                let path = match directory {
+                    "data" => format!("data/{name:.2}/{name}"),
+                    _ => format!("index/{name}"),
+                };
+                storage.remove(&path).unwrap();
+            }
+        }
+        let next = setup.back_up(usize::MAX).unwrap().remove(0);
+        assert_eq!(setup.restored(), describe(&setup.fixture.volume));
+        assert!(next.warnings.concat().contains("lost data"), "{next:?}");
+    }
+}
+
+/// The keeper of version 0.3.0 serves only restic's own files.
+#[test]
+fn an_earlier_keeper_that_serves_the_repository_only_delays_backups() {
+    for is_pack_lost in [false, true] {
+        let mut setup = Setup::new();
+        setup.back_up(usize::MAX).unwrap();
+        let storage = Directory(setup.path.clone());
+        if is_pack_lost {
+            let (pack, _) = storage.list("data").unwrap().remove(0);
+            storage.remove(&format!("data/{pack:.2}/{pack}")).unwrap();
+        }
+        let before = content(&setup.path);
+        setup.refusal = |_, path| path.starts_with(MARKER) || path.starts_with(QUARANTINE);
+        probe(&setup.access(usize::MAX)).unwrap_err();
+        setup.back_up(usize::MAX).unwrap_err();
+        assert_eq!(
+            verify(&setup.access(usize::MAX), "data").is_err(),
+            is_pack_lost
+        );
+        assert_eq!(content(&setup.path), before);
+
+        setup.refusal = |_, _| false;
+        setup.back_up(usize::MAX).unwrap();
+        assert_eq!(setup.restored(), describe(&setup.fixture.volume));
+    }
+}
+
+#[test]
+fn a_clock_that_is_behind_does_not_expire_the_new_snapshot() {
+    let mut setup = Setup::new();
+    setup.last = 1;
+    let old = setup.back_up(usize::MAX).unwrap().remove(0);
+    setup.clock_lag = Duration::from_hours(1);
+    let new = setup.back_up(usize::MAX).unwrap().remove(0);
+    let ids = Vec::from_iter(setup.list().into_iter().map(|it| it.id));
+    assert_eq!(ids, [&*new.id, &*old.id]);
+    assert!(new.warnings.concat().contains(&old.id[..8]), "{new:?}");
 }
 
 #[test]
@@ -376,6 +474,8 @@ fn a_damaged_stage_is_not_backed_up() {
     setup.fixture.capture();
     // The next pass compares the volume with the manifest, not with the stage.
     fs::write(setup.fixture.stage.tree().join("file"), "damaged").unwrap();
+    // The snapshot must never exist, because the keeper may not get to delete it.
+    setup.refusal = |operation, _| operation == "remove";
     let error = setup.back_up(usize::MAX).unwrap_err();
     assert!(
         matches!(&error, Error::DamagedStage(path) if path == "/file"),

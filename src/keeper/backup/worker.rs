@@ -116,7 +116,7 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
             )
             .map(done)
         }
-        (Job::Probe(repository), _) => access(repository).step(|_| Ok(Outcome::Done)),
+        (Job::Probe(repository), _) => integrity::probe(&access(repository)).map(done),
         (Job::List(repository, volume), _) => {
             access(repository).step(|it| it.list(volume).map(Outcome::Snapshots))
         }
