@@ -21,7 +21,7 @@ pub struct Agent {
     /// Its keys, once it has started.
     pub keys: Option<Keys>,
     generation: u32,
-    revision: u64,
+    pub(super) revision: u64,
     configuration: Value,
     pub(super) keeper_status: Option<keeper::Status>,
 }

@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 
 pub use containers::{Container, Phase};
 pub use images::Image;
+pub use keepers::KeeperRun;
 pub use networks::{Attachment, Network};
 pub use ports::Bound;
 pub use render::Identity;

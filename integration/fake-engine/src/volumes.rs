@@ -195,7 +195,7 @@ impl State {
     }
 
     /// Returns the containers that mount a volume.
-    fn users(&self, volume: &str) -> impl Iterator<Item = &Container> {
+    pub(super) fn users(&self, volume: &str) -> impl Iterator<Item = &Container> {
         let has_it = move |container: &&Container| {
             container.mounts.iter().any(|mount| mount.volume == volume)
         };

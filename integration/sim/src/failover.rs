@@ -3,10 +3,8 @@
 //!
 //! **Invariant**: once a promoted copy has a writer, the former data never has one again.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flotilla_runtime::clock;
 use futures_util::future::LocalBoxFuture;
 use http::Method;
 use raft_store::sim::SeededRng;
@@ -16,11 +14,11 @@ use tokio::time::sleep;
 use crate::agents::{in_small_world, require};
 use crate::client::Client;
 use crate::focus::one_of;
-use crate::keepers::{Fault, Keepers, VOLUME, writers};
+use crate::keepers::{Fault, STEP, Shared, VOLUME, writers};
+use crate::link::Condition;
 use crate::seed::{heal, millis, rates};
 use crate::steps::Crash;
 
-const STEP: Duration = Duration::from_millis(100);
 const SETTLE_TIME: Duration = Duration::from_secs(120);
 const KEEPER_FAULTS: [Fault; 5] = [
     Fault::Crash,
@@ -30,31 +28,14 @@ const KEEPER_FAULTS: [Fault; 5] = [
     Fault::DamagedCopy,
 ];
 
-#[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Keepers>>);
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Keepers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Simulates one seed, and returns the violations.
 pub fn failover_under_faults(seed: u64) -> LocalBoxFuture<'static, Vec<String>> {
     Box::pin(in_small_world(seed, run))
 }
 
 async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
-    let (world, keepers) = (&client.world, Shared::default());
-    let (hosts, shared, start) = (world.hosts.clone(), keepers.clone(), clock::instant());
-    world.spawn(async move {
-        loop {
-            shared
-                .lock()
-                .step(&hosts, clock::instant().duration_since(start));
-            sleep(STEP).await;
-        }
-    });
+    let world = &client.world;
+    let keepers = Shared::start(world, SeededRng::new(rng.next_u64()));
     deploy(client, rng).await?;
     sleep(SETTLE_TIME / 4).await;
 
@@ -64,16 +45,18 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     writes_steadily(&keepers, "without a manager").await?;
     world.set_downtime(Duration::from_secs(2));
     sleep(SETTLE_TIME / 4).await;
-    let primary = only_writer(client)?;
-    keepers.lock().isolated.insert(primary);
+    let primary = &world.hosts[only_writer(client)?];
+    keepers.lock().isolated.insert(primary.name.clone());
     writes_steadily(&keepers, "without a standby").await?;
     keepers.lock().isolated.clear();
     sleep(SETTLE_TIME / 4).await;
 
-    keepers.lock().isolated.insert(primary);
-    world.hosts[primary].cut(true);
+    primary.cut(true);
     sleep(SETTLE_TIME / 4).await;
-    require(keepers.lock().promotions == 1, "the copy was not promoted")?;
+    require(
+        keepers.lock().history.promotions == 1,
+        "the copy was not promoted",
+    )?;
 
     for _ in 0..12 {
         heal(world);
@@ -93,13 +76,13 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     heal(world);
     keepers.lock().heal();
     sleep(SETTLE_TIME).await;
-    let violations = Vec::from_iter(keepers.lock().violations.clone());
+    keepers.lock().is_quiet = true;
+    sleep(SETTLE_TIME / 20).await;
+    let primary = &world.hosts[only_writer(client)?].name;
+    let mut violations = keepers.lock().check_settled(primary);
+    violations.extend(keepers.lock().check_copy());
     require(violations.is_empty(), &violations.join("\n"))?;
-    only_writer(client)?;
-    require(
-        keepers.lock().has_one_good_copy(),
-        "the volume does not have exactly one good copy",
-    )?;
+    keepers.lock().is_quiet = false;
     writes_steadily(&keepers, "after the faults").await
 }
 
@@ -135,12 +118,13 @@ async fn inject_fault(client: &Client, keepers: &Shared, rng: &mut SeededRng) {
     let host = &world.hosts[number];
     match rng.below(8) {
         0 => host.power_off(),
-        1 => host.cut(true),
-        2 => drop(keepers.lock().isolated.insert(number)),
-        3 | 4 => {
-            keepers.lock().isolated.insert(number);
-            host.cut(true);
-        }
+        1 => world.set_links(
+            &world.all_managers(),
+            std::slice::from_ref(host),
+            Condition::Cut,
+        ),
+        2 => drop(keepers.lock().isolated.insert(host.name.clone())),
+        3 | 4 => host.cut(true),
         5 => world.begin_term().await,
         6 => {
             let path = format!("/flotilla/v1/volumes/{VOLUME}/promote");
@@ -156,7 +140,7 @@ async fn inject_fault(client: &Client, keepers: &Shared, rng: &mut SeededRng) {
 fn only_writer(client: &Client) -> Result<usize, String> {
     let hosts = client.world.hosts.iter().enumerate();
     let all: Vec<_> = hosts
-        .flat_map(|(number, host)| writers(host).map(move |_| number))
+        .flat_map(|(number, host)| writers(host).into_iter().map(move |_| number))
         .collect();
     match all[..] {
         [only] => Ok(only),
@@ -165,10 +149,10 @@ fn only_writer(client: &Client) -> Result<usize, String> {
 }
 
 async fn writes_steadily(keepers: &Shared, when: &str) -> Result<(), String> {
-    let (before, steps) = (keepers.lock().writes, 250);
+    let (before, steps) = (keepers.lock().history.writes, 250);
     sleep(STEP * steps + STEP / 2).await;
     require(
-        keepers.lock().writes >= before + u64::from(steps),
+        keepers.lock().history.writes >= before + u64::from(steps),
         &format!("writes stopped {when}"),
     )
 }

@@ -58,6 +58,22 @@ pub enum Effect {
     LostNotification,
     /// A node was drained.
     DrainedNode,
+    /// A keeper crashed.
+    KilledKeeper,
+    /// A watchdog killed a hung keeper.
+    HungKeeper,
+    /// A write to a keeper's disk failed.
+    KeeperDiskError,
+    /// A scrub found damage in a standby copy.
+    DamagedCopy,
+    /// A keeper refused to copy a volume whose disk was not mounted.
+    UnmountedVolume,
+    /// A keeper stopped a container for a copy.
+    StoppedForCopy,
+    /// A standby copy was promoted.
+    PromotedCopy,
+    /// A volume moved to its standby.
+    MovedToStandby,
     /// A message between managers was lost or duplicated at random.
     DisturbedMessage,
     /// A message between managers was dropped by a partition.
@@ -94,6 +110,14 @@ impl Effect {
             Self::NewTerm,
             Self::LostNotification,
             Self::DrainedNode,
+            Self::KilledKeeper,
+            Self::HungKeeper,
+            Self::KeeperDiskError,
+            Self::DamagedCopy,
+            Self::UnmountedVolume,
+            Self::StoppedForCopy,
+            Self::PromotedCopy,
+            Self::MovedToStandby,
         ];
         if managers > 1 {
             expected.extend([

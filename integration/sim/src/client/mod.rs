@@ -295,6 +295,11 @@ impl Client {
 
     /// Sets the nodes' addresses and makes `overlay` the default network driver. Returns false on failure.
     pub(super) async fn enable_overlay(&self) -> bool {
+        self.set_addresses().await && self.set("default-network-driver", "overlay").await
+    }
+
+    /// Sets the addresses at which nodes reach each other. Returns false on failure.
+    pub(super) async fn set_addresses(&self) -> bool {
         for (host, number) in self.world.hosts.iter().zip(1..) {
             let target = format!("/flotilla/v1/nodes/{}/update", host.name);
             let body = json!({ "Address": format!("192.0.2.{number}") });
@@ -303,7 +308,7 @@ impl Client {
                 return false;
             }
         }
-        self.set("default-network-driver", "overlay").await
+        true
     }
 
     /// Changes a cluster setting. Returns false on failure.

@@ -10,7 +10,15 @@ use super::{Client, Reply};
 impl Client {
     /// Creates a volume unless it exists.
     pub(crate) async fn create_volume(&self, name: &str) -> Reply {
-        let (body, what) = (json!({ "Name": name }), format!("volume create {name}"));
+        self.create_labelled_volume(name, None).await
+    }
+
+    /// The same with labels.
+    pub(crate) async fn create_labelled_volume(&self, name: &str, labels: Option<Value>) -> Reply {
+        let (mut body, what) = (json!({ "Name": name }), format!("volume create {name}"));
+        if let Some(labels) = labels {
+            body["Labels"] = labels;
+        }
         let name = name.to_owned();
         let action = Action::Volume(VolumeAction::Create { name });
         self.act(action, &what, Method::POST, "/volumes/create", body)

@@ -254,6 +254,25 @@ impl Host {
         self.lock().up
     }
 
+    /// Returns true while the host is partitioned from the network.
+    pub(super) fn is_cut(&self) -> bool {
+        self.lock().cut
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        *self.hung.borrow()
+    }
+
+    /// Writes a line about the host to the trace.
+    pub(super) fn note(&self, what: &str) {
+        self.steps.note(format!("{}: {what}", self.name));
+    }
+
+    /// Counts an effect of a fault.
+    pub(super) fn count(&self, effect: Effect) {
+        self.steps.faults.count(effect);
+    }
+
     /// Kills the engine; its machine refuses connections.
     pub(super) fn stop(&self) {
         let mut state = self.lock();

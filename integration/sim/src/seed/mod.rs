@@ -3,6 +3,7 @@
 //! **Invariant**: every choice derives from the seed. All faults end before the final checks, and nothing may be stuck
 //! then.
 
+mod protection;
 mod steady;
 
 use std::collections::BTreeMap;
@@ -11,10 +12,11 @@ use std::time::Duration;
 
 use flotilla_runtime::clock;
 use flotilla_state::superseded;
-use futures_util::future::{LocalBoxFuture, join, join_all, join4, join5};
+use futures_util::future::{LocalBoxFuture, OptionFuture, join, join_all, join3, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::SeededRng;
 
+use self::protection::Protection;
 use self::steady::{LATENCY, Steady};
 use crate::client::{Client, ContainerOptions, Reply};
 use crate::faults::Effect;
@@ -73,8 +75,9 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
     let has_overlay = seed % 8 == 5;
     let is_steady = seed % 8 == 7;
     let has_services = seed % 8 == 1 || is_steady;
+    let has_protection = seed % 8 == 3;
     let focus = Focus::of(seed, has_services);
-    let engines = 1 + rng.below(3) + u64::from(is_steady);
+    let engines = 1 + rng.below(3) + u64::from(is_steady || has_protection);
     let world = World::new(WorldConfig {
         seed,
         engines: engines.max(1 + u64::from(has_overlay || focus.is_some())),
@@ -91,6 +94,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
         has_contention: seed % 4 == 2,
         has_overlay: has_overlay || seed % 32 == 15,
         is_steady,
+        has_protection,
         has_bad_network: seed % 5 == 3,
         is_dense: seed >= FIRST_DENSE_SEED,
         focus,
@@ -162,6 +166,8 @@ struct SeedRun {
     has_overlay: bool,
     /// In one world of eight the workload is [steady], and must not be restarted.
     is_steady: bool,
+    /// One seed in eight has a [protected](protection) volume.
+    has_protection: bool,
     /// In every fifth of the other worlds, the links between managers and hosts fail too.
     has_bad_network: bool,
     /// See [`FIRST_DENSE_SEED`].
@@ -180,6 +186,7 @@ impl SeedRun {
         if let Some(time) = self.keep_replaced {
             self.keep_replaced_for(time).await;
         }
+        let protection = self.protect(rng).await;
         if self.is_steady {
             let steady = Steady {
                 client: self.client("operator"),
@@ -188,13 +195,28 @@ impl SeedRun {
             };
             steady.execute().await;
         } else {
-            join(self.churn(rng), self.network_faults(network)).await;
+            let mut keepers = SeededRng::new(rng.clone().next_u64().rotate_left(32));
+            let keeper_faults =
+                OptionFuture::from(protection.as_ref().map(|it| it.disturb(&mut keepers)));
+            join3(self.churn(rng), self.network_faults(network), keeper_faults).await;
         }
         heal(&self.world);
-        if !self.settle().await {
+        let recovery = OptionFuture::from(protection.as_ref().map(Protection::settle));
+        let (is_served, recovery) = join(self.settle(), recovery).await;
+        if !is_served {
             return;
         }
         self.check().await;
+        if let Some(protection) = protection {
+            for violation in recovery
+                .and_then(Result::err)
+                .into_iter()
+                .chain(protection.violations())
+            {
+                self.world.steps.record_violation(violation);
+            }
+            protection.remove_service().await;
+        }
         self.world.release_work();
         self.remove_services().await;
         self.try_all_names().await;
@@ -353,6 +375,18 @@ impl SeedRun {
         for network in NETWORKS {
             operator.create_network(network).await;
         }
+    }
+
+    /// Deploys the protected volume, if the seed has one.
+    async fn protect(&self, rng: &mut SeededRng) -> Option<Protection> {
+        let operator = self.has_protection.then(|| self.client("operator"))?;
+        let deployed = Protection::deploy(operator, rng).await;
+        let failed = |why| {
+            self.world
+                .steps
+                .record_violation(format!("deploying failed: {why}"))
+        };
+        deployed.map_err(failed).ok()
     }
 
     /// Sets the retention of replaced containers before any fault is injected.
@@ -745,4 +779,35 @@ pub(super) fn rates(rng: &mut SeededRng, is_dense: bool) -> Rates {
 
 pub(super) fn millis(rng: &mut SeededRng, below: u64) -> Duration {
     Duration::from_millis(rng.below(below))
+}
+
+/// Waits until all managers and nodes have joined.
+async fn until_complete(world: &World) -> Result<(), String> {
+    let is_up = || {
+        let mut hosts = world.hosts.iter();
+        world.has_full_membership()
+            && world.serves()
+            && hosts.all(|host| world.is_ready(&host.name))
+    };
+    match until(STARTUP_TIMEOUT, is_up).await {
+        true => Ok(()),
+        false => Err("the cluster does not come up".to_owned()),
+    }
+}
+
+/// Waits for a condition. Returns false if it does not hold within `timeout`.
+async fn until(timeout: Duration, holds: impl Fn() -> bool) -> bool {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(timeout, waiting).await.is_ok()
+}
+
+fn expect(response: &Reply, status: u16) -> Result<(), String> {
+    response
+        .is(status)
+        .then_some(())
+        .ok_or_else(|| response.summary())
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use fake_engine::checker::restarts::{self, Instance, Verb};
 use raft_store::sim::SeededRng;
 
-use super::{STARTUP_TIMEOUT, millis, serving};
-use crate::client::{Client, ContainerOptions, Reply, ServiceMode, ServiceOptions};
+use super::{expect, millis, serving, until, until_complete};
+use crate::client::{Client, ContainerOptions, ServiceMode, ServiceOptions};
 use crate::faults::Effect;
 use crate::host::Host;
 use crate::link::Condition;
@@ -81,15 +81,7 @@ impl Steady {
     /// Starts plain containers and services, and protects them once all run.
     async fn deploy(&mut self) -> Result<Vec<Instance>, String> {
         let (client, world) = (&self.client, &self.client.world);
-        let is_up = || {
-            let mut hosts = world.hosts.iter();
-            world.has_full_membership()
-                && world.serves()
-                && hosts.all(|host| world.is_ready(&host.name))
-        };
-        if !until(STARTUP_TIMEOUT, is_up).await {
-            return Err("the cluster does not come up".to_owned());
-        }
+        until_complete(world).await?;
         let networks = Vec::from_iter(self.has_overlay.then(|| NETWORKS[0].to_owned()));
         let plain = |name: &str| ContainerOptions {
             name: Some(name.to_owned()),
@@ -288,21 +280,4 @@ impl Steady {
     fn seconds(&mut self, least: u64, most: u64) -> Duration {
         Duration::from_secs(least) + millis(&mut self.rng, (most - least) * 1000)
     }
-}
-
-/// Waits for a condition. Returns false if it does not hold within `timeout`.
-async fn until(timeout: Duration, holds: impl Fn() -> bool) -> bool {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(timeout, waiting).await.is_ok()
-}
-
-fn expect(response: &Reply, status: u16) -> Result<(), String> {
-    response
-        .is(status)
-        .then_some(())
-        .ok_or_else(|| response.summary())
 }

@@ -673,6 +673,10 @@ impl World {
         self.lock().has_false_confirmation = true;
     }
 
+    pub(super) fn has_false_confirmation(&self) -> bool {
+        self.lock().has_false_confirmation
+    }
+
     /// Returns the volumes that engines have under this name now.
     pub(super) fn volumes_named(&self, name: &str) -> Vec<VolumeKey> {
         let key = |host: &Arc<Host>| {
