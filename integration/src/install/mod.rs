@@ -31,7 +31,8 @@ pub use self::libraries::{
     browser, docker_py, docker_py_5, dockerode, old_compose, testcontainers_node,
     testcontainers_python,
 };
-pub use self::storage::{mkfs_xfs, restic, seaweedfs, stateful_images};
+pub(crate) use self::storage::xfs_io;
+pub use self::storage::{mariadb_image, mkfs_xfs, restic, seaweedfs, stateful_images};
 pub use self::strict_clients::{openapi_document, strict_python};
 use crate::lab::network;
 use crate::process;

@@ -1,23 +1,8 @@
 # Makes the files of two images in the folder $1, where Debian's packages are unpacked in `files`: postgres.tar with
-# PostgreSQL and SQLite, and docker.tar with the CLI $2. Both have busybox.
+# PostgreSQL and SQLite, and docker.tar with the CLI $2. Both have busybox. `root.sh` runs first.
 set -eu
 cd "$1"
 rm -rf postgres docker
-
-# start IMAGE PROGRAM…: creates a root with busybox and with the libraries of the programs.
-start() {
-    image=$1
-    shift
-    mkdir -p "$image/bin" "$image/etc" "$image/usr/lib"
-    mkdir -m 1777 "$image/tmp"
-    cp "$(find files -name busybox -type f -path '*bin/*')" "$image/bin/"
-    for applet in $("$image/bin/busybox" --list | grep -vx busybox); do
-        ln -s busybox "$image/bin/$applet"
-    done
-    LD_LIBRARY_PATH=$(find "$PWD/files" -name '*-linux-gnu*' -type d | paste -sd :) ldd "$@" >libraries
-    sed -n 's/.* => \(\/[^ ]*\).*/\1/p' libraries | sort -u | xargs -r cp --dereference -t "$image/usr/lib"
-    sed -n 's/^\s\+\(\/[^ ]*\).*/\1/p' libraries | sort -u | xargs -r cp --dereference --parents -t "$image"
-}
 
 programs=files/usr/lib/postgresql/15/bin
 start postgres "$programs/postgres" "$programs/psql" "$programs/pgbench" files/usr/bin/sqlite3

@@ -20,6 +20,7 @@ use rustix::process::Signal;
 
 use super::authority::Authority;
 use super::claim::{COMMAND_TIMEOUT, Claim};
+use super::disk::{self, Disk};
 use super::{BRIDGE, DOMAIN, HostSpec};
 use crate::client::Docker;
 use crate::install::Engine;
@@ -40,6 +41,7 @@ pub struct Host {
     address: String,
     dir: PathBuf,
     spec: HostSpec,
+    disk: Option<Disk>,
     engine: Engine,
     docker: Docker,
     number: usize,
@@ -78,7 +80,11 @@ impl Host {
         } else {
             format!("tcp://{address}:2375")
         };
+        let disk = spec
+            .disk_mib
+            .map(|mib| Disk::create(dir.join("data.img"), mib));
         let host = Self {
+            disk: disk.transpose()?,
             docker: Docker::within(&endpoint, dir.join("cli"))?,
             claim: Arc::clone(claim),
             switch,
@@ -176,11 +182,16 @@ impl Host {
         &self.spec
     }
 
-    /// Returns the directory that acts as the host's disk: `data` is its `/var/lib/docker`. Of this machine's files,
-    /// the host sees only this directory, under the same path.
+    /// Returns the directory that acts as the host's disk: `data` is its `/var/lib/docker`, unless it has a [`Disk`].
+    /// Of this machine's files, the host sees only this directory, under the same path.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Returns the path at which this machine sees its `/var/lib/docker`, until the power is cut.
+    pub fn data(&self) -> Result<PathBuf> {
+        Ok(data_of(self.first()?))
     }
 
     /// Runs the stock CLI against this engine. Returns its output, or an error with its message.
@@ -340,7 +351,8 @@ impl Host {
         Ok(())
     }
 
-    /// Cuts the power: the network goes silent, then every process ends at once, including containers.
+    /// Cuts the power: the network goes silent, then every process ends at once, including containers. Only a host with a
+    /// [`Disk`] loses its unsynced writes.
     pub fn power_off(&self) -> Result<()> {
         let mut power = self.power();
         let Some(mut running) = power.take() else {
@@ -348,6 +360,8 @@ impl Host {
         };
         // Cut the network first. Otherwise the dying engine's connections would be closed properly.
         let cut = self.cable("down");
+        // Unmounting the containers would sync the disk.
+        let stopped = (self.disk.iter()).try_for_each(|it| it.shut_down(&data_of(running.first)));
         // The process may be ending already.
         drop(running.first.signal(Signal::KILL));
         self.claim.thaw(&self.name);
@@ -355,7 +369,8 @@ impl Host {
             .outer
             .wait()
             .with_context(|| format!("cannot wait for the end of {}", self.name))?;
-        cut?;
+        cut.and(stopped)?;
+        self.disk.iter().try_for_each(Disk::wait_until_detached)?;
         // The network may exist a moment longer, and its link must not be in the way of the next one. It may also
         // disappear by itself meanwhile.
         match self.switch(&["link", "delete", &self.port()]) {
@@ -438,6 +453,7 @@ impl Host {
                 "DOCKER_MIN_API_VERSION",
                 self.spec.oldest_api.unwrap_or_default(),
             )
+            .env("LAB_DISK_OPTIONS", disk::MOUNT_OPTIONS)
             .env("LAB_SSH", self.ssh.as_deref().unwrap_or(Path::new("")))
             .env(
                 "LAB_CPUS",
@@ -590,6 +606,10 @@ impl Host {
     fn power(&self) -> MutexGuard<'_, Option<Power>> {
         self.power.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn data_of(first: Process) -> PathBuf {
+    format!("/proc/{}/root/var/lib/docker", first.pid).into()
 }
 
 /// Returns the first `cpus` CPUs, in the syntax of `taskset`.

@@ -3,7 +3,7 @@
 # ends, because the owner stopped or died, it ends, and the kernel ends everything else in its process namespace.
 # $1 root of the engine's programs, $2 folder of the host, $3 name, $4 address; the rest are flags of the engine.
 # LAB_CPUS: the CPUs it runs on, if not all. LAB_MEMORY_KIB: how much memory it says that it has, if not all.
-# LAB_SSH: root of the programs of ssh, if sshd is wanted.
+# LAB_SSH: root of the programs of ssh, if sshd is wanted. LAB_DISK_OPTIONS: how to mount data.img, if it exists.
 set -eu
 engine=$1 host=$2 name=$3 address=$4
 shift 4
@@ -31,7 +31,11 @@ done
 for private in home root srv tmp; do
     mount --bind "$private" "disk/$private"
 done
-mount --bind data disk/var/lib/docker
+if [ -f data.img ]; then
+    mount -o "$LAB_DISK_OPTIONS" data.img disk/var/lib/docker
+else
+    mount --bind data disk/var/lib/docker
+fi
 # Nothing that this machine tells an engine of its own. Old engines keep the key of their id there, also while the power is off.
 mkdir -p disk/etc/docker
 mount --bind engine-keys disk/etc/docker

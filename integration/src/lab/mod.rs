@@ -22,6 +22,7 @@ mod capture;
 mod changes;
 mod claim;
 mod delay;
+mod disk;
 mod disk_checks;
 mod faults;
 mod host;
@@ -48,6 +49,7 @@ pub use authority::Authority;
 pub use capture::Capture;
 pub use changes::Change;
 pub use claim::sweep;
+pub use disk::Disk;
 pub(crate) use disk_checks::{is_disk_check, is_of_disk_check};
 pub use faults::{NetworkFault, Traffic};
 pub use host::Host;
@@ -88,6 +90,8 @@ pub struct HostSpec {
     pub cpus: Option<usize>,
     /// The memory that it reports, in MiB; `None` for all of this machine's.
     pub memory_mib: Option<u64>,
+    /// The size of a [`Disk`] for the engine's data, in MiB; `None` for a directory of this machine.
+    pub disk_mib: Option<u64>,
     /// True if the engine requires TLS over the network, on port 2376, with certificates of the lab at both ends.
     pub tls: bool,
     /// True if `sshd` runs next to the engine.
@@ -149,6 +153,13 @@ impl HostSpec {
     #[must_use]
     pub fn memory_mib(mut self, memory_mib: u64) -> Self {
         self.memory_mib = Some(memory_mib);
+        self
+    }
+
+    /// Puts the engine's data on a [`Disk`], which can be filled and loses unsynced writes in a power cut.
+    #[must_use]
+    pub fn disk_mib(mut self, disk_mib: u64) -> Self {
+        self.disk_mib = Some(disk_mib);
         self
     }
 
