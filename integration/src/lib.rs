@@ -20,6 +20,7 @@
 //! * [`releases`]: the programs of earlier releases
 //! * [`agents`]: the ingress and tunnel containers on the nodes
 //! * [`protection`]: protected volumes, and databases that write to them
+//! * [`ledger`]: checks the rows of a database against what it has acknowledged
 //! * [`s3`]: a real S3 server, and restic
 //! * [`web`]: clients of published ports
 //! * [`pebble`]: an ACME test CA
@@ -56,6 +57,7 @@ pub mod images;
 pub mod install;
 pub mod kernel;
 pub mod lab;
+pub mod ledger;
 pub mod managers;
 pub mod outage;
 pub mod pebble;
