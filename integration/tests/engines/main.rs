@@ -12,6 +12,7 @@ mod crashes;
 mod dashboard;
 mod data_plane;
 mod differential;
+mod durability;
 mod fake_engine;
 mod hosts;
 mod kernels;
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
         machines::suite(),
         machines::older_suite(),
         kernels::suite(),
+        durability::suite(),
         dashboard::suite(),
         differential::suite(),
         sdks::suite(),

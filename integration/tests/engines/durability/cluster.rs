@@ -1,0 +1,216 @@
+//! Three hosts with a manager each, all on disks that lose unsynced writes, and their command-line clients.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use integration::client::{Docker, Output};
+use integration::lab::{Disk, Host, Lab};
+use integration::managers::{self, Managers};
+use integration::{flotilla, wait};
+use serde_json::Value;
+
+use super::workload::TIMEOUT;
+
+const MANAGER_DISK_MIB: u64 = 512;
+pub(super) const HOSTS: [usize; 3] = [0, 1, 2];
+
+/// A host and its manager have the same index.
+pub(super) struct Cluster<'lab> {
+    pub(super) lab: &'lab Lab,
+    managers: Managers<'lab>,
+    disks: Vec<Disk>,
+}
+
+/// The clients of one manager.
+pub(super) struct Client(pub(super) Docker);
+
+/// A row of `flotilla volume ls`.
+#[derive(Debug, serde::Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Volume {
+    pub(super) name: String,
+    pub(super) node: Option<String>,
+    pub(super) standby: Option<String>,
+    pub(super) copy_age_seconds: Option<f64>,
+    pub(super) last_backup: Option<String>,
+    pub(super) options: Value,
+    pub(super) problems: Vec<String>,
+}
+
+impl<'lab> Cluster<'lab> {
+    pub(super) fn start(lab: &'lab Lab) -> Result<Self> {
+        let mut disks = Vec::new();
+        let managers = Managers::start_with(lab, HOSTS.len(), |index, manager| {
+            let image = lab.host(index).dir().join("manager.img");
+            let disk = Disk::create(image, MANAGER_DISK_MIB)?;
+            manager.run_under(disk.wrapper(&manager.data()));
+            manager.allow(TIMEOUT);
+            disks.push(disk);
+            Ok(())
+        })?;
+        Ok(Self {
+            lab,
+            managers,
+            disks,
+        })
+    }
+
+    /// Returns the clients of a manager that is not on this host.
+    pub(super) fn client_avoiding(&self, host: usize) -> Client {
+        let docker = self.managers.docker((host + 1) % HOSTS.len());
+        Client(docker.clone().timeout(TIMEOUT))
+    }
+
+    /// Returns the clients of any manager, for when all are up.
+    pub(super) fn client(&self) -> Client {
+        self.client_avoiding(0)
+    }
+
+    /// Returns the index of a host that `flotilla` has named.
+    pub(super) fn index(&self, node: Option<&str>) -> Result<usize> {
+        let mut names = self.lab.hosts().iter().map(Host::name);
+        names
+            .position(|it| Some(it) == node)
+            .with_context(|| format!("no such host: {node:?}"))
+    }
+
+    /// Returns the mount points of the disks of a host and of its manager.
+    pub(super) fn disks(&self, index: usize) -> Result<[PathBuf; 2]> {
+        Ok([self.lab.host(index).data()?, self.manager_data(index)?])
+    }
+
+    /// Cuts the power of hosts and their managers.
+    pub(super) fn cut_power(&mut self, hosts: &[usize]) -> Result<()> {
+        hosts.iter().try_for_each(|it| self.lab.host(*it).cut())?;
+        hosts.iter().try_for_each(|it| self.managers.hang(*it))?;
+        hosts
+            .iter()
+            .try_for_each(|it| self.lab.host(*it).power_off())?;
+        self.cut_power_of_managers(hosts)
+    }
+
+    /// Cuts the power of managers, as if they had machines of their own.
+    pub(super) fn cut_power_of_managers(&mut self, managers: &[usize]) -> Result<()> {
+        managers.iter().try_for_each(|it| self.managers.hang(*it))?;
+        for &index in managers {
+            self.disks[index].shut_down(&self.manager_data(index)?)?;
+            self.managers.kill(index)?;
+            self.disks[index].wait_until_detached()?;
+        }
+        Ok(())
+    }
+
+    /// Starts all hosts and managers that are off.
+    pub(super) fn restore_power(&mut self) -> Result<()> {
+        (self.lab).each(|host| {
+            if host.is_on() {
+                Ok(())
+            } else {
+                host.power_on()
+            }
+        })?;
+        self.managers.start_all()
+    }
+
+    pub(super) fn leader(&self) -> Result<usize> {
+        let table = self.client().flotilla("manager ls")?;
+        let row = table.lines().find(|it| it.contains(" leader "));
+        let is_leader = |host: &Host| row.is_some_and(|it| it.contains(&managers::address(host)));
+        let leader = self.lab.hosts().iter().position(is_leader);
+        leader.with_context(|| format!("no leader in {table}"))
+    }
+
+    /// Waits until all managers are reachable and all nodes are ready.
+    pub(super) fn wait_until_ready(&self) -> Result<()> {
+        wait::until_true("all managers and nodes", TIMEOUT, || {
+            let client = self.client_avoiding(self.leader()? + HOSTS.len() - 1);
+            let managers = client.flotilla("manager ls")?;
+            ensure!(
+                managers.matches(" yes ").count() == HOSTS.len(),
+                "{managers}"
+            );
+            Ok(client.flotilla("node ls -qf status=ready")?.lines().count() == HOSTS.len())
+        })
+    }
+
+    /// Describes the cluster after a failure, and saves the managers' logs beside those of the engines.
+    pub(super) fn diagnostics(&self) -> String {
+        let mut parts = Vec::new();
+        let mut add = |title: String, output: Result<Output>| {
+            let text = output.map_or_else(|it| format!("{it:#}"), |it| it.stdout + &it.stderr);
+            parts.push(format!("--- {title}\n{text}"));
+        };
+        let running = HOSTS
+            .into_iter()
+            .find(|it| self.managers.manager(*it).pid().is_some());
+        for line in ["volume ls", "node ls", "manager ls"] {
+            add(
+                line.to_owned(),
+                self.managers.flotilla(running.unwrap_or_default(), line),
+            );
+        }
+        for (index, host) in self.lab.hosts().iter().enumerate() {
+            // The harness prints the end of this log anyway.
+            drop(fs::write(
+                host.dir().join("manager.log"),
+                self.managers.manager(index).log(),
+            ));
+            let docker = Docker::new(&host.unix());
+            let run = |arguments: &[&str]| docker.as_ref().ok().context("no CLI")?.run(arguments);
+            add(host.name().to_owned(), run(&["ps", "-a"]));
+            let names = run(&["ps", "-a", "--format", "{{.Names}}"]).and_then(Output::ok);
+            // Keepers have no logs.
+            for name in names
+                .unwrap_or_default()
+                .lines()
+                .filter(|it| !it.starts_with("flotilla-"))
+            {
+                add(
+                    format!("{name} on {}", host.name()),
+                    run(&["logs", "-t", "--tail", "20", name]),
+                );
+            }
+        }
+        parts.join("\n")
+    }
+
+    fn manager_data(&self, index: usize) -> Result<PathBuf> {
+        let manager = self.managers.manager(index);
+        let pid = manager.pid().context("the manager is off")?;
+        Ok(format!("/proc/{pid}/root{}", manager.data().display()).into())
+    }
+}
+
+impl Client {
+    /// Runs `docker <line>`, which must succeed.
+    pub(super) fn docker(&self, line: &str) -> Result<String> {
+        self.0.run(&Vec::from_iter(line.split(' ')))?.ok()
+    }
+
+    /// Runs `flotilla <line>`, which must succeed.
+    pub(super) fn flotilla(&self, line: &str) -> Result<String> {
+        self.try_flotilla(line)?.ok()
+    }
+
+    /// Runs `flotilla <line>`, which must end in time.
+    pub(super) fn try_flotilla(&self, line: &str) -> Result<Output> {
+        let mut command = Command::new(flotilla::binary()?);
+        command
+            .args(line.split(' '))
+            .env("FLOTILLA_HOST", self.0.endpoint());
+        self.0.finish(&mut command, b"")
+    }
+
+    pub(super) fn volumes(&self) -> Result<Vec<Volume>> {
+        Ok(serde_json::from_str(
+            &self.flotilla("volume ls --format json")?,
+        )?)
+    }
+
+    pub(super) fn volume(&self, name: &str) -> Result<Volume> {
+        let found = self.volumes()?.into_iter().find(|it| it.name == name);
+        found.with_context(|| format!("volume {name} is not listed"))
+    }
+}

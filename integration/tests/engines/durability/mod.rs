@@ -1,0 +1,109 @@
+//! A black-box test of protected volumes: databases acknowledge numbered rows while faults come at random.
+//!
+//! It uses no code of the product, only the docker CLI, the `flotilla` program and restic. `FAULTS` sets the number of
+//! faults, `SEED` their order, and `FAULT` a part of the names to draw from. `KEEP=1` keeps the disks and logs.
+
+mod backups;
+mod cluster;
+mod databases;
+mod faults;
+mod gateway;
+mod plan;
+mod scene;
+mod workload;
+
+use std::time::Instant;
+use std::{env, fs};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use integration::harness::{Suite, case, number};
+use integration::lab::{HostSpec, Lab, Spec};
+
+use self::cluster::Cluster;
+use self::databases::{Database, SQLITE};
+use self::plan::Step;
+use self::scene::Scene;
+use self::workload::Workload;
+
+/// The disks also take the superseded volumes of a hundred faults.
+const DISK_MIB: u64 = 4096;
+
+pub(crate) fn suite() -> Suite {
+    let cases = vec![
+        case("acknowledged_rows_survive_random_faults", random_faults),
+        case("a_database_that_does_not_sync_is_caught", planted_loss),
+    ];
+    // This host only runs restored backups. The cases start the hosts that they harm.
+    Suite::new("durability", Spec::hosts(1), cases)
+}
+
+fn random_faults(outside: &Lab) -> Result<()> {
+    let seed = number("SEED", rand::random::<u32>().into())?;
+    let filter = env::var("FAULT").unwrap_or_default();
+    let steps = plan::draw(seed, number("FAULTS", 10)?.try_into()?, &filter)?;
+    println!("durability: SEED={seed}");
+    let lab = start_lab(3, outside)?;
+    let mut cluster = Cluster::start(&lab)?;
+    check_power_cut(&mut cluster)?;
+    let mut scene = Scene::new(cluster, outside.host(0))?;
+    play(&mut scene, &steps)
+        .map_err(|error| anyhow!("SEED={seed}: {error:#}\n{}", scene.cluster.diagnostics()))
+}
+
+fn play(scene: &mut Scene<'_>, steps: &[Step]) -> Result<()> {
+    scene.start()?;
+    for (step, number) in steps.iter().zip(1..) {
+        let (title, started) = (format!("fault {number}, {step}"), Instant::now());
+        let summary = scene.play(step).context(title.clone())?;
+        println!("durability: {title}: {:.0?}; {summary}", started.elapsed());
+    }
+    scene.finish()
+}
+
+/// Shows that a power cut keeps a synced file and drops an unsynced one, on a host and on its manager.
+fn check_power_cut(cluster: &mut Cluster<'_>) -> Result<()> {
+    for disk in cluster.disks(2)? {
+        fs::write(disk.join("synced"), "data")?;
+        fs::File::open(disk.join("synced"))?.sync_all()?;
+        fs::write(disk.join("unsynced"), "data")?;
+    }
+    cluster.cut_power(&[2])?;
+    cluster.restore_power()?;
+    for disk in cluster.disks(2)? {
+        let read = |name| fs::read_to_string(disk.join(name)).unwrap_or_default();
+        ensure!(read("synced") == "data", "{disk:?} has lost a synced file");
+        ensure!(
+            read("unsynced").is_empty(),
+            "{disk:?} has kept an unsynced file"
+        );
+    }
+    cluster.wait_until_ready()
+}
+
+/// Shows that the test can fail, on a plain engine.
+fn planted_loss(outside: &Lab) -> Result<()> {
+    static CARELESS: Database = Database {
+        settings: "pragma synchronous = off;",
+        ..SQLITE
+    };
+    let lab = start_lab(1, outside)?;
+    let (host, workload) = (lab.host(0), Workload::start(&lab, &CARELESS)?);
+    workload.run(host.client())?;
+    workload.audit()?;
+    host.shell("sync --file-system /var/lib/docker")?;
+    workload.audit()?;
+    host.power_off()?;
+    host.power_on()?;
+    let error = workload.audit().err().context("the loss went unnoticed")?;
+    ensure!(format!("{error:#}").contains("Loss("), "{error:#}");
+    Ok(())
+}
+
+fn start_lab(hosts: usize, outside: &Lab) -> Result<Lab> {
+    let lab = Lab::start(&Spec {
+        hosts: vec![HostSpec::default().disk_mib(DISK_MIB); hosts],
+        keep: number("KEEP", 0)? == 1,
+    })?;
+    databases::install_images(outside.host(0), &lab)?;
+    Ok(lab)
+}
