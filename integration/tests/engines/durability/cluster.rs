@@ -57,15 +57,15 @@ impl<'lab> Cluster<'lab> {
         })
     }
 
-    /// Returns the clients of a manager that is not on this host.
-    pub(super) fn client_avoiding(&self, host: usize) -> Client {
-        let docker = self.managers.docker((host + 1) % HOSTS.len());
-        Client(docker.clone().timeout(TIMEOUT))
+    /// Returns the clients of a manager that is on none of these hosts.
+    pub(super) fn client_avoiding(&self, hosts: &[usize]) -> Client {
+        let other = HOSTS.into_iter().find(|it| !hosts.contains(it));
+        self.client_of(other.expect("a host is left"))
     }
 
     /// Returns the clients of any manager, for when all are up.
     pub(super) fn client(&self) -> Client {
-        self.client_avoiding(0)
+        self.client_of(1)
     }
 
     /// Returns the index of a host that `flotilla` has named.
@@ -125,7 +125,7 @@ impl<'lab> Cluster<'lab> {
     /// Waits until all managers are reachable and all nodes are ready.
     pub(super) fn wait_until_ready(&self) -> Result<()> {
         wait::until_true("all managers and nodes", TIMEOUT, || {
-            let client = self.client_avoiding(self.leader()? + HOSTS.len() - 1);
+            let client = self.client_of(self.leader()?);
             let managers = client.flotilla("manager ls")?;
             ensure!(
                 managers.matches(" yes ").count() == HOSTS.len(),
@@ -174,6 +174,10 @@ impl<'lab> Cluster<'lab> {
             }
         }
         parts.join("\n")
+    }
+
+    fn client_of(&self, index: usize) -> Client {
+        Client(self.managers.docker(index).clone().timeout(TIMEOUT))
     }
 
     fn manager_data(&self, index: usize) -> Result<PathBuf> {

@@ -109,7 +109,11 @@ pub(super) const KINDS: [&[Fault]; 10] = [
             "damaged standby, then a scrub and a failover",
             fail_over_to_repaired_copy,
         ),
-        ("damaged stage of backups", damage_stage),
+        ("damaged stage of backups", damage_backup_stage),
+        (
+            "damaged standby and its stage, then a scrub and a failover",
+            damage_replica_stage,
+        ),
     ],
     &[
         ("S3 fails every third request", |scene, it| {
@@ -130,7 +134,7 @@ fn lose_primary(scene: &mut Scene<'_>, target: Target) -> Result<()> {
 /// The primary is lost as soon as the standby reports its copy again, which is often before the next update.
 fn lose_both(scene: &mut Scene<'_>, target: Target) -> Result<()> {
     reboot(scene, &[target.standby])?;
-    let client = scene.cluster.client_avoiding(target.primary);
+    let client = scene.cluster.client_avoiding(&[target.primary]);
     scene.cluster.wait_until_ready()?;
     scene.wait_for("the copies", &client, |_, it| it.copy_age_seconds.is_some())?;
     scene.cluster.cut_power(&[target.primary])?;
@@ -261,10 +265,6 @@ fn move_to_damaged_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
         scene.cluster.lab.host(target.standby),
         target.database().name,
     );
-    // A backup and a move exclude each other.
-    wait::until_true("the backup", TIMEOUT, || {
-        Ok(scene.endangered.iter().all(Backup::is_finished))
-    })?;
     damage(standby, "copies", target.database())?;
     let workload = &scene.workloads[target.database];
     let max_loss = workload.state().ledger.max_loss.take();
@@ -296,7 +296,7 @@ fn fail_over_to_repaired_copy(scene: &mut Scene<'_>, target: Target) -> Result<(
 }
 
 /// The first backup afterwards may fail, but not succeed with the damage.
-fn damage_stage(scene: &mut Scene<'_>, target: Target) -> Result<()> {
+fn damage_backup_stage(scene: &mut Scene<'_>, target: Target) -> Result<()> {
     let database = target.database();
     // A volume has no stage before its first backup on a host.
     Backup::start(scene.cluster.client(), database.name).finish()??;
@@ -309,6 +309,16 @@ fn damage_stage(scene: &mut Scene<'_>, target: Target) -> Result<()> {
         .endangered
         .push(Backup::start(scene.cluster.client(), database.name));
     Ok(())
+}
+
+/// The standby is damaged too, so its repair needs the very block that the stage has lost.
+fn damage_replica_stage(scene: &mut Scene<'_>, target: Target) -> Result<()> {
+    damage(
+        scene.cluster.lab.host(target.primary),
+        "replica-stages",
+        target.database(),
+    )?;
+    fail_over_to_repaired_copy(scene, target)
 }
 
 /// Overwrites a sector in a keeper's copy of a database, and keeps the time of modification. Returns the file.
@@ -345,7 +355,7 @@ fn require_failover(scene: &Scene<'_>, lost: usize) -> Result<()> {
     let name = scene.cluster.lab.host(lost).name();
     scene.wait_for(
         "the failover",
-        &scene.cluster.client_avoiding(lost),
+        &scene.cluster.client_avoiding(&[lost]),
         |workload, volume| {
             workload.writer().is_some_and(|it| it != name)
                 || volume.problems.concat().contains("older than max-loss")

@@ -85,14 +85,10 @@ impl<'a> Scene<'a> {
         };
         if step.has_backup {
             // The third host's manager survives most faults, and can report the result.
-            let is_next = (target.primary + 1) % 3 == target.standby;
-            let avoided = if is_next {
-                target.standby
-            } else {
-                target.primary
-            };
-            self.endangered
-                .push(Backup::start(self.cluster.client_avoiding(avoided), name));
+            let client = self
+                .cluster
+                .client_avoiding(&[target.primary, target.standby]);
+            self.endangered.push(Backup::start(client, name));
         }
         thread::sleep(step.delay);
         let recovered = (step.fault.1)(self, target).and_then(|()| self.recover());
