@@ -23,8 +23,8 @@ pub(super) struct Database {
     pub(super) check: (&'static str, &'static str),
     /// An expression that derives a row's payload from its number `n`.
     pub(super) payload: &'static str,
-    /// A file and an offset in it, where damage fails the integrity check.
-    pub(super) vital_block: (&'static str, u64),
+    /// The file with the table `archive`, which is created first.
+    pub(super) archive: &'static str,
 }
 
 pub(super) static ALL: [Database; 3] = [POSTGRESQL, MARIADB, SQLITE];
@@ -44,8 +44,7 @@ const POSTGRESQL: Database = Database {
         "ok",
     ),
     payload: "repeat(md5(n::text), 4)",
-    // The catalog pg_class.
-    vital_block: ("base/5/1259", 4096),
+    archive: "base/5/16384",
 };
 
 const MARIADB: Database = Database {
@@ -60,12 +59,11 @@ const MARIADB: Database = Database {
     client: "mariadb --no-defaults --unbuffered --skip-column-names",
     settings: "create database if not exists test; use test;",
     check: (
-        "check table entries, total extended; select @@innodb_flush_method;",
-        "test.entries\tcheck\tstatus\tOK\ntest.total\tcheck\tstatus\tOK\nO_DIRECT",
+        "check table archive, entries, total extended; select @@innodb_flush_method;",
+        "test.archive\tcheck\tstatus\tOK\ntest.entries\tcheck\tstatus\tOK\ntest.total\tcheck\tstatus\tOK\nO_DIRECT",
     ),
     payload: "repeat(md5(n), 4)",
-    // The root page of the table.
-    vital_block: ("test/entries.ibd", 3 * 16384),
+    archive: "test/archive.ibd",
 };
 
 pub(super) const SQLITE: Database = Database {
@@ -77,19 +75,37 @@ pub(super) const SQLITE: Database = Database {
     settings: "pragma journal_mode = wal; pragma synchronous = full; pragma wal_autocheckpoint = 100;",
     check: ("pragma integrity_check;", "ok"),
     payload: "hex(sha3(n, 512))",
-    // The root page of the table.
-    vital_block: ("db", 4096),
+    archive: "db",
 };
 
-/// The index spreads the writes over many pages. The total shows whether transactions are whole.
-pub(super) const SCHEMA: &str = "create table entries(n integer primary key, writer integer, payload varchar(128)); \
-                                 create index payloads on entries(payload); \
-                                 create table total(amount bigint); insert into total values(0);";
-
+/// The table `archive` has 2 to the power of this many rows, which take more than 512 KiB.
+const ARCHIVE_DOUBLINGS: u32 = 12;
+/// The middle of that table, in its file.
+pub(super) const ARCHIVE_OFFSET: u64 = 300 << 10;
 /// The line between the two parts of the output of [`Database::inspection`].
 const SEPARATOR: &str = "rows:";
 
 impl Database {
+    /// Returns the statements that create the tables. The archive never changes, so no later write repairs damage to a copy
+    /// of it. The index spreads the writes over many pages, and the total shows whether transactions are whole.
+    pub(super) fn schema(&self) -> String {
+        let append = |numbers: &str| {
+            format!(
+                "insert into archive select n, {} from ({numbers}) as more;",
+                self.payload
+            )
+        };
+        let doublings = (0..ARCHIVE_DOUBLINGS)
+            .map(|it| append(&format!("select n + {} as n from archive", 1 << it)));
+        format!(
+            "create table archive(n integer primary key, payload varchar(128)); {} {} \
+             create table entries(n integer primary key, writer integer, payload varchar(128)); \
+             create index payloads on entries(payload); create table total(amount bigint); insert into total values(0);",
+            append("select 1 as n"),
+            String::from_iter(doublings)
+        )
+    }
+
     /// Returns the transaction that writes a row.
     pub(super) fn insertion(&self, number: u64, session: usize) -> String {
         format!(
@@ -102,8 +118,8 @@ impl Database {
     /// Returns the statements whose output [`Self::rows`] reads.
     pub(super) fn inspection(&self) -> String {
         format!(
-            "{}\nselect '{SEPARATOR}'; select amount from total; \
-             select writer, min(n), max(n), count(case when payload = {} then 1 end) from entries group by writer order by 2;",
+            "{0}\nselect '{SEPARATOR}'; select count(*) from archive where payload = {1}; select amount from total; \
+             select writer, min(n), max(n), count(case when payload = {1} then 1 end) from entries group by writer order by 2;",
             self.check.0, self.payload
         )
     }
@@ -116,6 +132,11 @@ impl Database {
             "the integrity check has failed: {check}"
         );
         let mut lines = rest.trim().lines();
+        let archived: u64 = lines.next().context("no archive")?.parse()?;
+        ensure!(
+            archived == 1 << ARCHIVE_DOUBLINGS,
+            "only {archived} rows of the archive are intact"
+        );
         let total: u64 = lines.next().context("no total")?.parse()?;
         let (mut runs, mut sum) = (Vec::new(), 0);
         for line in lines {

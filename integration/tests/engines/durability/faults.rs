@@ -15,7 +15,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::backups::Backup;
 use super::cluster::HOSTS;
-use super::databases::{self, Database};
+use super::databases::{self, ARCHIVE_OFFSET, Database};
 use super::gateway::Mode;
 use super::scene::{MAX_LOSS, Scene};
 use super::workload::TIMEOUT;
@@ -284,7 +284,7 @@ fn fail_over_to_repaired_copy(scene: &mut Scene<'_>, target: Target) -> Result<(
     ))?;
     wait::until_true("the repair", TIMEOUT, || {
         let mut block = DAMAGE;
-        File::open(&path)?.read_exact_at(&mut block, database.vital_block.1)?;
+        File::open(&path)?.read_exact_at(&mut block, ARCHIVE_OFFSET)?;
         Ok(block != DAMAGE)
     })?;
     client.flotilla(&format!(
@@ -323,7 +323,7 @@ fn damage_replica_stage(scene: &mut Scene<'_>, target: Target) -> Result<()> {
 
 /// Overwrites a sector in a keeper's copy of a database, and keeps the time of modification. Returns the file.
 fn damage(host: &Host, directory: &str, database: &Database) -> Result<PathBuf> {
-    let (name, (file, offset)) = (database.name, database.vital_block);
+    let (name, file) = (database.name, database.archive);
     let found = host.shell(&format!(
         "cd /var/lib/docker && ls volumes/flotilla-keeper-*/_data/{directory}/{name}/tree/{file}"
     ))?;
@@ -333,7 +333,11 @@ fn damage(host: &Host, directory: &str, database: &Database) -> Result<PathBuf> 
         .open(&path)
         .context("no file to damage")?;
     let modified = file.metadata()?.modified()?;
-    file.write_all_at(&DAMAGE, offset)?;
+    ensure!(
+        file.metadata()?.len() > ARCHIVE_OFFSET,
+        "{path:?} has no archive"
+    );
+    file.write_all_at(&DAMAGE, ARCHIVE_OFFSET)?;
     file.set_modified(modified)?;
     file.sync_all()?;
     Ok(path)

@@ -15,7 +15,7 @@ use integration::lab::Lab;
 use integration::ledger::Ledger;
 use integration::wait;
 
-use super::databases::{Database, SCHEMA};
+use super::databases::Database;
 
 /// Timeout for any recovery, on a busy machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
@@ -179,7 +179,7 @@ impl Session {
         self.request(self.database.settings)?;
         // A database that later starts empty must fail.
         if !lock(&self.state).has_schema {
-            self.request(SCHEMA)?;
+            self.request(&self.database.schema())?;
             lock(&self.state).has_schema = true;
         }
         let output = self.request(&self.database.inspection())?;
