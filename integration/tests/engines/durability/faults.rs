@@ -265,6 +265,14 @@ fn move_to_damaged_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
         scene.cluster.lab.host(target.standby),
         target.database().name,
     );
+    // A move refuses to replace the superseded volume of an earlier failover.
+    if standby
+        .docker(&["volume", "ls", "-q"])?
+        .lines()
+        .any(|it| it == name)
+    {
+        (scene.cluster.client()).docker(&format!("volume rm {}/{name}", standby.name()))?;
+    }
     damage(standby, "copies", target.database())?;
     let workload = &scene.workloads[target.database];
     let max_loss = workload.state().ledger.max_loss.take();
