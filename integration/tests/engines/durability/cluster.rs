@@ -76,9 +76,11 @@ impl<'lab> Cluster<'lab> {
             .with_context(|| format!("no such host: {node:?}"))
     }
 
-    /// Returns the mount points of the disks of a host and of its manager.
-    pub(super) fn disks(&self, index: usize) -> Result<[PathBuf; 2]> {
-        Ok([self.lab.host(index).data()?, self.manager_data(index)?])
+    /// Returns the path at which the test sees a running manager's disk.
+    pub(super) fn manager_data(&self, index: usize) -> Result<PathBuf> {
+        let manager = self.managers.manager(index);
+        let pid = manager.pid().context("the manager is off")?;
+        Ok(format!("/proc/{pid}/root{}", manager.data().display()).into())
     }
 
     /// Cuts the power of hosts and their managers.
@@ -178,12 +180,6 @@ impl<'lab> Cluster<'lab> {
 
     fn client_of(&self, index: usize) -> Client {
         Client(self.managers.docker(index).clone().timeout(TIMEOUT))
-    }
-
-    fn manager_data(&self, index: usize) -> Result<PathBuf> {
-        let manager = self.managers.manager(index);
-        let pid = manager.pid().context("the manager is off")?;
-        Ok(format!("/proc/{pid}/root{}", manager.data().display()).into())
     }
 }
 

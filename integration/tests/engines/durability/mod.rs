@@ -12,6 +12,7 @@ mod plan;
 mod scene;
 mod workload;
 
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 use std::{env, fs};
 
@@ -43,9 +44,7 @@ fn random_faults(outside: &Lab) -> Result<()> {
     let steps = plan::draw(seed, number("FAULTS", 10)?.try_into()?, &filter)?;
     println!("durability: SEED={seed}");
     let lab = start_lab(3, outside)?;
-    let mut cluster = Cluster::start(&lab)?;
-    check_power_cut(&mut cluster)?;
-    let mut scene = Scene::new(cluster, outside.host(0))?;
+    let mut scene = Scene::new(start_cluster(&lab)?, outside.host(0))?;
     play(&mut scene, &steps)
         .map_err(|error| anyhow!("SEED={seed}: {error:#}\n{}", scene.cluster.diagnostics()))
 }
@@ -60,24 +59,39 @@ fn play(scene: &mut Scene<'_>, steps: &[Step]) -> Result<()> {
     scene.finish()
 }
 
-/// Shows that a power cut keeps a synced file and drops an unsynced one, on a host and on its manager.
-fn check_power_cut(cluster: &mut Cluster<'_>) -> Result<()> {
-    for disk in cluster.disks(2)? {
-        fs::write(disk.join("synced"), "data")?;
-        fs::File::open(disk.join("synced"))?.sync_all()?;
-        fs::write(disk.join("unsynced"), "data")?;
-    }
-    cluster.cut_power(&[2])?;
-    cluster.restore_power()?;
-    for disk in cluster.disks(2)? {
-        let read = |name| fs::read_to_string(disk.join(name)).unwrap_or_default();
-        ensure!(read("synced") == "data", "{disk:?} has lost a synced file");
-        ensure!(
-            read("unsynced").is_empty(),
-            "{disk:?} has kept an unsynced file"
-        );
-    }
-    cluster.wait_until_ready()
+/// Starts the cluster, and shows on the way that the power cuts of hosts and of managers drop unsynced writes.
+fn start_cluster(lab: &Lab) -> Result<Cluster<'_>> {
+    // The end of any container syncs its host's disk, so this comes before the cluster's disk checks.
+    let host = lab.host(0);
+    host.shell("sync --file-system /var/lib/docker")?;
+    check_power_cut(&host.data()?, || {
+        host.power_off()?;
+        host.power_on()?;
+        host.data()
+    })?;
+    let mut cluster = Cluster::start(lab)?;
+    check_power_cut(&cluster.manager_data(2)?, || {
+        cluster.cut_power_of_managers(&[2])?;
+        cluster.restore_power()?;
+        cluster.manager_data(2)
+    })?;
+    cluster.wait_until_ready()?;
+    Ok(cluster)
+}
+
+/// Fails unless `reboot` keeps a synced file and drops an unsynced one. It returns the disk's new path.
+fn check_power_cut(disk: &Path, reboot: impl FnOnce() -> Result<PathBuf>) -> Result<()> {
+    fs::write(disk.join("synced"), "data")?;
+    fs::File::open(disk.join("synced"))?.sync_all()?;
+    fs::write(disk.join("unsynced"), "data")?;
+    let disk = reboot()?;
+    let read = |name| fs::read_to_string(disk.join(name)).unwrap_or_default();
+    ensure!(read("synced") == "data", "{disk:?} has lost a synced file");
+    ensure!(
+        read("unsynced").is_empty(),
+        "{disk:?} has kept an unsynced file"
+    );
+    Ok(())
 }
 
 /// Shows that the test can fail, on a plain engine.
