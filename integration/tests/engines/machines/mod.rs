@@ -36,14 +36,14 @@ fn debian_13(lab: &Lab) -> Result<()> {
     tour.run("lost")?;
     tour.two.power_on()?;
     tour.two.wait_until_booted()?;
-    tour.run("returned long_stop remove upgrade remove")
+    tour.run("returned long_stop remove")
 }
 
 fn debian_12(lab: &Lab) -> Result<()> {
     let tour = Tour::start(lab, Debian::Bookworm)?;
     tour.run("prepare install doctor start stack_on_old_engines overlays")?;
     tour.one.reboot()?;
-    tour.run("rebooted remove")
+    tour.run("rebooted remove upgrade remove")
 }
 
 /// Two servers, and a user at this machine. The first server runs the manager.
