@@ -23,6 +23,7 @@ mod health;
 mod host;
 mod image_reads;
 mod metrics;
+mod missed_exit;
 mod oom_kills;
 mod operations;
 mod past_events;

@@ -23,8 +23,8 @@ use serde_json::value::RawValue;
 use crate::call::EngineCall;
 use crate::client::Client;
 use crate::error::Error;
-use crate::facts;
 use crate::host::{Host, ListKind};
+use crate::{facts, missed_exit};
 
 /// Timeout for a read. A later change of the object reads it again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,10 +86,12 @@ pub(super) async fn read_facts(client: &Arc<Client>) -> Result<Facts, Error> {
         .map_err(|error| client.invalid_response(format_args!("/info: {error}")))
 }
 
-/// Reads one container's list item again. Returns `None` if the container is gone.
+/// Reads one container's list item again. Returns `None` if the container is gone. `has_exited` is true if its last
+/// known exit is later than its last known start.
 pub(super) async fn read_container(
     host: &Host,
     id: ContainerId,
+    has_exited: bool,
 ) -> Result<Option<Box<Listed>>, Error> {
     let target = format!("/containers/json?all=1&filters=%7B%22id%22%3A%5B%22{id}%22%5D%7D");
     let body = with_timeout(host, host.client.call_checked(EngineCall::get(target)))
@@ -100,10 +102,14 @@ pub(super) async fn read_container(
     let Some(item) = items.first() else {
         return Ok(None);
     };
-    let raw = host
-        .shared_reads
-        .has_subscribers()
-        .then(|| (*item).to_owned());
+    let is_listed_as_running =
+        || View::parse(item.get().as_bytes()).is_ok_and(|it| it.text_of("State") == "running");
+    let corrected = match has_exited && is_listed_as_running() {
+        true => Box::pin(with_missed_exit(host, id, item)).await?,
+        false => None,
+    };
+    let item = corrected.as_deref().unwrap_or(item);
+    let raw = host.shared_reads.has_subscribers().then(|| item.to_owned());
     let item = item.get().as_bytes();
     let read = || {
         Container::read_with_fields(item, &host.info)
@@ -123,6 +129,24 @@ pub(super) async fn read_container(
         Box::pin(check_not_shutting_down(host)).await?;
     }
     Ok(Some(Box::new(Listed { container, raw })))
+}
+
+async fn with_missed_exit(
+    host: &Host,
+    id: ContainerId,
+    item: &RawValue,
+) -> Result<Option<Box<RawValue>>, Error> {
+    let call = host
+        .client
+        .call_checked(EngineCall::get(format!("/containers/{id}/json")));
+    let inspect = match with_timeout(host, call).await {
+        // Its `destroy` event follows.
+        Err(error) if error.is_not_found() => return Ok(None),
+        reply => reply?.body,
+    };
+    let corrected = missed_exit::corrected(item.get().as_bytes(), &inspect);
+    let corrected = corrected.map_err(|error| host.client.invalid_response(error))?;
+    Ok(corrected.and_then(|it| serde_json::from_slice(&it).ok()))
 }
 
 /// Returns true if a list item has the ID of a user-defined network that the engine has not listed.

@@ -27,9 +27,10 @@ impl Watcher {
         self.pending_reads.push(match object {
             Object::Container(id) => {
                 self.expected_reads.remove(&id);
-                Box::pin(
-                    async move { ReadResult::Container(id, read, read_container(&host, id).await) },
-                )
+                let has_exited = self.has_exited(id);
+                Box::pin(async move {
+                    ReadResult::Container(id, read, read_container(&host, id, has_exited).await)
+                })
             }
             IMAGES => {
                 let newest = self.recent.newest().unwrap_or_default();
@@ -40,6 +41,21 @@ impl Watcher {
                 Box::pin(async move { ReadResult::List(kind, read, read_list(&host, kind).await) })
             }
         });
+    }
+
+    /// Returns true if events or an inspect show an exit after a container's last start.
+    fn has_exited(&self, id: ContainerId) -> bool {
+        let new = self
+            .event_facts
+            .get(&id)
+            .map(|it| it.since)
+            .unwrap_or_default();
+        let known = self
+            .inventory
+            .get(&id)
+            .map(|it| it.since)
+            .unwrap_or_default();
+        new.finished.or(known.finished) > new.started.or(known.started)
     }
 
     pub(super) fn launch_inspects(&mut self) {
