@@ -17,6 +17,9 @@ use crate::{
 pub struct Protection {
     /// Values that replace its [labels](labels::PROTECTION), which cannot change.
     pub overrides: BTreeMap<String, String>,
+    /// The labels that later requests have given it. They replace its own, and yield to `overrides`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     /// The node that keeps a copy.
     pub standby: Option<Standby>,
     /// Identifies the directory that its copies are made from. If that is replaced, the last copy is kept.
@@ -27,6 +30,38 @@ pub struct Protection {
     pub backed_up: Option<Timestamp>,
     /// When a trial restore last succeeded.
     pub verified: Option<Timestamp>,
+    /// What was wrong after its last backup.
+    #[serde(skip_serializing_if = "Findings::is_empty")]
+    pub findings: Findings,
+    /// Why no container may start with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
+}
+
+/// What was wrong after a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Findings {
+    /// The problems of the snapshot and of the repository.
+    pub problems: Vec<String>,
+    /// One of them is a failed trial restore, which is repeated after the next backup.
+    pub has_failed_trial: bool,
+}
+
+/// Why a volume must not be used. A container would start with no data, or with outdated data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hold {
+    /// Its data is on no node of the cluster.
+    Lost {
+        /// The name of the node that had it.
+        node: String,
+    },
+    /// Its record comes from a backup of the managers, and it may have moved since.
+    Unconfirmed {
+        /// The lowest [pairing](Standby::pairing) whose promotion the record does not show.
+        since: u64,
+    },
 }
 
 /// The node that keeps a copy of a volume.
@@ -68,6 +103,13 @@ impl Protection {
     }
 }
 
+impl Findings {
+    /// Returns true if nothing was wrong.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 impl VolumeSpec {
     /// Fails unless the volume is an ordinary directory of one node.
     pub fn check_protectable(&self) -> Result<(), String> {
@@ -97,12 +139,15 @@ impl Volume {
 
     /// Returns the effective value of a [label](labels::PROTECTION).
     pub fn option(&self, label: &str) -> Option<&str> {
+        let overridden = self.protection.overrides.get(label);
+        overridden.map(String::as_str).or_else(|| self.label(label))
+    }
+
+    /// Returns the latest value of such a label, even if it is overridden.
+    pub fn label(&self, label: &str) -> Option<&str> {
         let own = || self.spec.labels.as_ref()?.get(label);
-        self.protection
-            .overrides
-            .get(label)
-            .or_else(own)
-            .map(String::as_str)
+        let later = self.protection.labels.get(label);
+        later.or_else(own).map(String::as_str)
     }
 
     /// Returns its options, or why they have no effect.
@@ -122,9 +167,9 @@ impl Volume {
         self.protection.standby.is_some() || self.options().replica.is_some()
     }
 
-    /// Returns true if it has scheduled backups or a standby. Only a request that names it removes such a volume.
+    /// Returns true if it has scheduled backups, a standby or a hold. Only a request that names it removes such a volume.
     pub fn is_kept_in_prunes(&self) -> bool {
-        self.is_replicated() || self.options().backup.is_some()
+        self.is_replicated() || self.options().backup.is_some() || self.protection.hold.is_some()
     }
 
     /// Returns its node, if its data is there.

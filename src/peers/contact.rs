@@ -144,7 +144,7 @@ mod tests {
                 others = status.members
             );
         };
-        let newer = r#"{"version":1,"address":"m2:1","level":9}"#;
+        let newer = r#"{"version":1,"address":"m2:1","level":99}"#;
         let older = r#"{"version":1,"address":"m3:1","level":0}"#;
         check(&[], FEATURE_LEVEL);
         check(&[newer, newer], FEATURE_LEVEL);

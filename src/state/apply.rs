@@ -7,8 +7,8 @@ use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
     files, images, managers, monitoring, moves, nodes, placements, promotion, protection, replaced,
-    restarts, rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_moves,
-    volumes,
+    restarts, rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_holds,
+    volume_moves, volumes,
 };
 
 impl Cluster {
@@ -295,6 +295,8 @@ impl Cluster {
             }
             Command::ProtectVolume { name, step } => Ok(protection::step(self, name, step)),
             Command::StepRepository { step } => Ok(protection::step_repository(self, step)),
+            Command::LoseVolume { name, node } => volume_holds::lose(self, name, node),
+            Command::LocateVolume { name, found } => volume_holds::locate(self, name, &found),
             Command::PromoteVolumes {
                 volumes,
                 seal,

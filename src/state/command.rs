@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 use crate::monitoring::MonitoringStep;
 use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
+use crate::volume_holds::Whereabouts;
 use crate::{
     ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
     MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SCOPED_SOCKETS,
-    SERVICES, ServiceChange, TLS_FILES, TaskStep, TeamStep, UPLOADS,
+    SERVICES, ServiceChange, TLS_FILES, TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -566,6 +567,20 @@ pub enum Command {
         /// The containers with their new reservations.
         moves: Vec<Move>,
     },
+    /// Holds a protected volume that its node no longer has.
+    LoseVolume {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: NodeId,
+    },
+    /// Ends the hold on a volume, because its data was found.
+    LocateVolume {
+        /// The volume.
+        name: String,
+        /// Where its data is.
+        found: Whereabouts,
+    },
     /// Stops watching a node for a volume that an abandoned create may have left there.
     UnwatchVolume {
         /// The node.
@@ -688,6 +703,8 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
+            Self::LoseVolume { .. } | Self::LocateVolume { .. } => VOLUME_RECOVERY,
             Self::StepMonitoring { .. } => MONITORING,
             Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
             Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,

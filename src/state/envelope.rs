@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -46,6 +46,8 @@ pub const SCOPED_SOCKETS: u32 = 8;
 pub const KEY_ROTATION: u32 = 8;
 /// The feature level that adds disks, alerts and the stored history.
 pub const MONITORING: u32 = 9;
+/// The feature level that adds holds on volumes, and moves of the volumes of services.
+pub const VOLUME_RECOVERY: u32 = 10;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -53,6 +53,7 @@ mod teams;
 mod tests;
 mod tombstones;
 pub mod uploads;
+pub mod volume_holds;
 pub mod volume_moves;
 mod volumes;
 
@@ -81,6 +82,7 @@ pub use deferred::DeferredJob;
 pub use envelope::{
     ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
     NEWER_SETTINGS, OVERLAYS, PROTECTION, SAFE_MOVES, SCOPED_SOCKETS, SERVICES, TLS_FILES, UPLOADS,
+    VOLUME_RECOVERY,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, MOVES, Retired, deferred, networks, protection, replaced, restarts, stray_volumes,
-    superseded, volume_moves, volumes,
+    superseded, volume_holds, volume_moves, volumes,
 };
 
 pub(super) fn add_node(
@@ -171,6 +171,7 @@ pub(super) fn remove_node(
         });
     }
     restarts::check_no_waiting_replacement(cluster, id)?;
+    volume_holds::check_node(cluster, id)?;
     protection::forget_standbys_on(cluster, id)?;
     let requests: Vec<_> = cluster.index.requests_on(id).collect();
     for request in requests {

@@ -5,15 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{NodeId, Owner, Placement, Realm};
+use flotilla_model::{NodeId, Placement, Realm};
 
 use crate::command::{Move, MoveReason};
-use crate::tombstones::{Cause, Tombstone};
-use crate::{
-    Change, Cluster, DeferredJob, Refusal, TaskStep, deferred, moves, placements, protection,
-    tasks, volume_moves,
-};
+use crate::tombstones::Tombstone;
+use crate::{Change, Cluster, DeferredJob, Refusal, moves, protection, tasks, volume_moves};
 
 pub(super) fn promote(
     cluster: &mut Cluster,
@@ -43,9 +39,9 @@ pub(super) fn promote(
                 .cloned()
                 .collect()
         };
-        users(cluster)
-            .iter()
-            .for_each(|it| end_if_task(cluster, it));
+        users(cluster).iter().for_each(|it| {
+            tasks::evict(cluster, it, "the standby copy of its volume was promoted")
+        });
         let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
         moves::replace_all(cluster, Realm::DEFAULT, MoveReason::Planned, moves, false)?;
         for request in replaced {
@@ -98,28 +94,4 @@ fn relocate(cluster: &mut Cluster, name: &str, seal: u64) -> Option<(NodeId, Nod
     ));
     cluster.superseded_volumes.insert((from, name));
     Some((from, standby.node))
-}
-
-/// Ends a task, so that its service replaces it. Its node removes the container.
-fn end_if_task(cluster: &mut Cluster, placement: &Placement) {
-    let Owner::Task { service, task, .. } = placement.owner else {
-        return;
-    };
-    let request = placement.request;
-    placements::end(cluster, request, Cause::RemovalDeferred);
-    deferred::defer(
-        cluster,
-        placement.node,
-        DeferredJob::RemoveContainer { request },
-    );
-    let ended = TaskStep::Ended {
-        task,
-        state: TaskState::Orphaned,
-        error: Some("the standby copy of its volume was promoted".to_owned()),
-        exit_code: None,
-        fails_update: false,
-        still_runs: false,
-        is_observed: false,
-    };
-    tasks::apply_step(cluster, service, ended);
 }

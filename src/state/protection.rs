@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::{
-    BackupRepository, NodeId, Protection, Realm, RequestId, Standby, Volume, VolumeLocation,
+    BackupRepository, Findings, NodeId, Protection, Realm, RequestId, Standby, Volume,
+    VolumeLocation,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::deferred::DeferredJob;
-use crate::{Change, Cluster, Refusal};
+use crate::{Change, Cluster, Refusal, VOLUME_RECOVERY};
 
 /// A change to a volume's [`Protection`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,13 @@ pub enum ProtectionStep {
         /// The values.
         overrides: BTreeMap<String, String>,
         /// Fencing is turned on or off, so what the standby knows about the lease no longer counts.
+        changes_fencing: bool,
+    },
+    /// Adds to [`Protection::labels`].
+    AddLabels {
+        /// The labels.
+        labels: BTreeMap<String, String>,
+        /// As for the overrides.
         changes_fencing: bool,
     },
     /// Chooses another standby, or none.
@@ -63,6 +71,15 @@ pub enum ProtectionStep {
     BackedUp(Timestamp),
     /// A trial restore has succeeded.
     Verified,
+    /// Replaces [`Protection::findings`].
+    Found(Findings),
+}
+
+impl ProtectionStep {
+    /// Returns true if the step needs the feature level [`VOLUME_RECOVERY`].
+    pub(super) const fn needs_volume_recovery(&self) -> bool {
+        matches!(self, Self::AddLabels { .. } | Self::Found(_))
+    }
 }
 
 /// A change to the [`BackupRepository`].
@@ -117,9 +134,7 @@ pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) ->
 }
 
 fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step: ProtectionStep) {
-    // Based on the time, so that it also exceeds the numbers from before a promotion.
-    let now = u64::try_from(cluster.now.as_microsecond()).unwrap_or_default();
-    let next = now.max(own.standby.map_or(0, |it| it.epoch).saturating_add(1));
+    let next = next_number(cluster, own);
     let (standby, pairing) = (own.standby, own.standby.map(|it| it.pairing));
     let is_sealed = standby.is_some_and(|it| it.seal.is_some());
     let mut edit = |is_current: bool, change: &dyn Fn(&mut Standby)| {
@@ -135,6 +150,13 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         } => {
             edit(changes_fencing, &|it| (it.epoch, it.seal) = (next, None));
             own.overrides = overrides;
+        }
+        ProtectionStep::AddLabels {
+            labels,
+            changes_fencing,
+        } => {
+            edit(changes_fencing, &|it| (it.epoch, it.seal) = (next, None));
+            own.labels.extend(labels);
         }
         ProtectionStep::SetStandby { previous, node } => {
             let is_valid =
@@ -176,7 +198,14 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         ProtectionStep::Installed(of) => own.installing = own.installing.filter(|it| *it != of),
         ProtectionStep::BackedUp(at) => own.backed_up = own.backed_up.max(Some(at)),
         ProtectionStep::Verified => own.verified = Some(cluster.now),
+        ProtectionStep::Found(findings) => own.findings = findings,
     }
+}
+
+/// Returns a new pairing or epoch. It is based on the time, so that it also exceeds the numbers from before a promotion.
+pub(super) fn next_number(cluster: &Cluster, own: &Protection) -> u64 {
+    let now = u64::try_from(cluster.now.as_microsecond()).unwrap_or_default();
+    now.max(own.standby.map_or(0, |it| it.epoch).saturating_add(1))
 }
 
 pub(super) fn step_repository(cluster: &mut Cluster, step: RepositoryStep) -> Change {
@@ -184,7 +213,9 @@ pub(super) fn step_repository(cluster: &mut Cluster, step: RepositoryStep) -> Ch
     match step {
         RepositoryStep::Set(new) => {
             if current.map(|it| &it.location) != new.as_ref().map(|it| &it.location) {
-                edit_all(cluster, |it| (it.backed_up, it.verified) = (None, None));
+                edit_all(cluster, |it| {
+                    (it.backed_up, it.verified, it.findings) = (None, None, Findings::default());
+                });
             }
             cluster.repository = new.map(Arc::new);
         }
@@ -212,9 +243,12 @@ pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Vol
 
 /// Prepares the removal of a node. Fails if that would give up the only copy of a volume that can still be used.
 pub(super) fn forget_standbys_on(cluster: &mut Cluster, node: NodeId) -> Result<(), Refusal> {
+    let has_recovery = cluster.feature_level() >= VOLUME_RECOVERY;
+    let is_off = |node| has_recovery && cluster.node(node).is_some_and(|it| it.confirmed_lost);
     for volume in volumes(cluster) {
         if let Some((primary, standby)) = volume.primary().zip(volume.protection.standby)
             && cluster.is_down(primary)
+            && !is_off(standby.node)
             && (primary == node || standby.node == node)
         {
             let volume = volume.spec.name.clone();
@@ -223,9 +257,13 @@ pub(super) fn forget_standbys_on(cluster: &mut Cluster, node: NodeId) -> Result<
     }
     // The source of a move has the only usable data until the destination has installed its copy.
     for name in Vec::from_iter(installing_on(cluster, node).map(str::to_owned)) {
+        let volume = cluster.volume(Realm::DEFAULT, &name).cloned();
         let removal = DeferredJob::RemoveVolume { name };
         for other in Vec::from_iter(cluster.nodes().map(|it| it.id)) {
-            cluster.deferred.remove(&(other, removal.clone()));
+            let is_source = cluster.deferred.remove(&(other, removal.clone())).is_some();
+            if let Some(volume) = volume.as_ref().filter(|_| is_source && has_recovery) {
+                cluster.put_volume(relocated(volume, other, None));
+            }
         }
     }
     edit_all(cluster, |it| {

@@ -306,10 +306,31 @@ pub enum Refusal {
         /// The volume.
         volume: String,
     },
+    /// A protected volume's data is gone.
+    #[error(
+        "the data of volume {volume} was on node {node}, and is gone: `flotilla volume restore {volume}` restores its backup, \
+         and after `docker volume rm {volume}` it starts empty"
+    )]
+    VolumeLost {
+        /// The volume.
+        volume: String,
+        /// The node that had it.
+        node: String,
+    },
+    /// A volume may have newer data on another node.
+    #[error(
+        "the managers were restored, and do not know yet which node has the newest data of volume {volume}: see `flotilla \
+         volume ls`"
+    )]
+    VolumeUnconfirmed {
+        /// The volume.
+        volume: String,
+    },
     /// Removing a node would lose the last copy of a volume.
     #[error(
         "the node of volume {volume} is down, so its standby has the only copy: run `flotilla volume promote {volume}`, or \
-         give the copy up with `flotilla volume protect {volume} --replica off`"
+         give the copy up with `flotilla volume protect {volume} --replica off`. If the standby is gone too, run `flotilla node \
+         confirm-lost` for it"
     )]
     LastCopy {
         /// The volume.

@@ -17,7 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Reservation;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, SAFE_MOVES, placements, rotation, service_addresses, services};
+use crate::tombstones::Cause;
+use crate::{
+    Cluster, DeferredJob, SAFE_MOVES, deferred, placements, rotation, service_addresses, services,
+};
 
 /// A transition of a task or of a rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -356,6 +359,53 @@ pub(super) fn reassign_task(cluster: &mut Cluster, owner: &Owner, again: Request
             },
         );
     }
+}
+
+/// Ends the task of a placement whose volume has left its node, so that its service replaces it. The node removes the
+/// container. Other placements stay.
+pub(super) fn evict(cluster: &mut Cluster, placement: &Placement, why: &str) {
+    end_with_container(cluster, placement, TaskState::Orphaned, Some(why));
+}
+
+/// The same in a planned move. The successor does not depend on the restart policy.
+pub(super) fn replace(cluster: &mut Cluster, placement: &Placement) {
+    if let Owner::Task { service, task, .. } = placement.owner
+        && let Some(task) = cluster
+            .task(service, task)
+            .filter(|it| it.is_live())
+            .cloned()
+    {
+        set_desired_state(cluster, &task, TaskState::Shutdown);
+    }
+    end_with_container(cluster, placement, TaskState::Shutdown, None);
+}
+
+fn end_with_container(
+    cluster: &mut Cluster,
+    placement: &Placement,
+    state: TaskState,
+    error: Option<&str>,
+) {
+    let Owner::Task { service, task, .. } = placement.owner else {
+        return;
+    };
+    let request = placement.request;
+    placements::end(cluster, request, Cause::RemovalDeferred);
+    deferred::defer(
+        cluster,
+        placement.node,
+        DeferredJob::RemoveContainer { request },
+    );
+    let ended = TaskStep::Ended {
+        task,
+        state,
+        error: error.map(str::to_owned),
+        exit_code: None,
+        fails_update: false,
+        still_runs: false,
+        is_observed: false,
+    };
+    apply_step(cluster, service, ended);
 }
 
 /// Releases a terminated task's resources. A container on a lost node is removed when the node returns.

@@ -8,6 +8,7 @@
 //!
 //! **Invariant**: a volume in an open move cannot be newly mounted or removed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::{
@@ -16,7 +17,10 @@ use flotilla_model::{
 use jiff::{SignedDuration, Timestamp};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, deferred, nodes, placements, protection};
+use crate::{
+    Cluster, DeferredJob, VOLUME_RECOVERY, deferred, nodes, placements, protection, tasks,
+    volume_holds,
+};
 
 /// How long a finished move is retained.
 const RETENTION: SignedDuration = SignedDuration::from_hours(24);
@@ -90,6 +94,7 @@ pub(super) fn begin_volume_move(
     }
     for name in &new.volumes {
         check_not_moving(cluster, new.realm, name)?;
+        volume_holds::check(cluster, new.realm, name)?;
         let record = cluster.volume(new.realm, name);
         if record.is_some_and(|it| it.protection.installing.is_some()) {
             return Err(Refusal::VolumeInstalling {
@@ -171,9 +176,27 @@ pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Resu
         let name = name.clone();
         defer_if_member(cluster, known.from, DeferredJob::RemoveVolume { name });
     }
+    if cluster.feature_level() >= VOLUME_RECOVERY {
+        let users = cluster.placements_on(known.from);
+        let users = users.filter(|it| it.volumes.iter().any(|name| known.volumes.contains(name)));
+        for user in Vec::from_iter(users.cloned()) {
+            tasks::replace(cluster, &user);
+        }
+    }
     remove_move_helpers(cluster, &known);
     set_phase(cluster, &known, VolumeMovePhase::Moved);
     Ok(())
+}
+
+/// Ends the open moves, and leaves their data and containers as they are. Returns their volumes.
+pub(super) fn abandon_all(cluster: &mut Cluster) -> BTreeSet<String> {
+    let open = Vec::from_iter(cluster.volume_moves().filter(|it| it.is_open()).cloned());
+    for known in &open {
+        let why = "the managers were restored from an earlier state".to_owned();
+        remove_move_helpers(cluster, known);
+        set_phase(cluster, known, VolumeMovePhase::Failed { why });
+    }
+    open.iter().flat_map(|it| it.volumes.clone()).collect()
 }
 
 /// Returns an error if a container left on the source node mounts one of the move's volumes.

@@ -17,7 +17,10 @@ use flotilla_model::{
 
 use crate::command::NewVolume;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred, nodes, teams, volume_moves};
+use crate::{
+    Cluster, DeferredJob, SAFE_MOVES, VOLUME_RECOVERY, deferred, nodes, teams, volume_holds,
+    volume_moves,
+};
 
 impl Cluster {
     /// Returns true if a reservation mounts a volume that its node is not yet known to have.
@@ -52,7 +55,7 @@ pub(super) fn add_volume(
     }
     if let Some(node) = on {
         nodes::expect_node(cluster, node)?;
-        check_mountable(cluster, realm, &name, node)?;
+        check_placeable(cluster, realm, &name, node)?;
     }
     let before = cluster.volume(realm, &name);
     if let Some(before) = before.filter(|before| before.spec.driver != spec.driver) {
@@ -61,13 +64,15 @@ pub(super) fn add_volume(
             driver: before.spec.driver.clone(),
         });
     }
-    let volume = before.map_or_else(
+    let mut volume = before.map_or_else(
         || new_volume(cluster, realm, team, spec, VolumeOrigin::Requested),
         |before| Volume {
             origin: VolumeOrigin::Requested,
             ..Volume::clone(before)
         },
     );
+    // A request that names the node says which data counts.
+    volume.protection.hold.take_if(|_| on.is_some());
     cluster.put_volume(match on {
         Some(node) => placed(volume, node, is_created),
         None => volume,
@@ -129,6 +134,16 @@ pub(super) fn remove_volume(
 
 /// Returns an error if a container on this node cannot mount the volume.
 pub(super) fn check_mountable(
+    cluster: &Cluster,
+    realm: Realm,
+    name: &str,
+    node: NodeId,
+) -> Result<(), Refusal> {
+    volume_holds::check(cluster, realm, name)?;
+    check_placeable(cluster, realm, name, node)
+}
+
+fn check_placeable(
     cluster: &Cluster,
     realm: Realm,
     name: &str,
@@ -230,7 +245,7 @@ pub(super) fn release_volumes(cluster: &mut Cluster, placement: &Placement) {
     }
 }
 
-/// Drops a removed node from all its volumes.
+/// Drops a removed node from all its volumes. Protected ones keep their records, so that nothing starts without their data.
 pub(super) fn forget_volumes_of(cluster: &mut Cluster, node: NodeId) {
     let had: Vec<_> = cluster.volumes_on(node).cloned().collect();
     for volume in had {
@@ -241,7 +256,10 @@ pub(super) fn forget_volumes_of(cluster: &mut Cluster, node: NodeId) {
                 ..
             }
         ) {
-            cluster.take_volume(&key_of(&volume));
+            match volume.is_protected() && cluster.feature_level() >= VOLUME_RECOVERY {
+                true => cluster.put_volume(volume_holds::lost(&volume, cluster.node_label(node))),
+                false => cluster.take_volume(&key_of(&volume)),
+            }
         } else {
             leave(cluster, &volume, node);
         }

@@ -6,6 +6,7 @@ use super::images::defer_image;
 use super::volumes::{remove_volume, volume_spec};
 use super::*;
 use crate::protection::ProtectionStep;
+use crate::volume_holds::Whereabouts;
 
 /// Returns the CPU time of this thread in nanoseconds, exact to some milliseconds. Other work on the machine does not
 /// count.
@@ -176,6 +177,11 @@ fn any_command() -> impl Strategy<Value = Command> {
             })
         }),
         2 => (0u8..3).prop_map(|name| protection::promote(&format!("v{name}"), 0, Vec::new())),
+        1 => (0u8..3, on()).prop_map(|(name, node)| Command::LoseVolume { name: format!("v{name}"), node }),
+        1 => (0u8..3, on()).prop_map(|(name, node)| {
+            let found = Whereabouts { node, installed: None, copy: None, outdated: Default::default() };
+            Command::LocateVolume { name: format!("v{name}"), found }
+        }),
         1 => (0u8..4).prop_map(add_node),
         1 => (0u8..4, 1u64..9).prop_map(|(number, gib)| {
             report(number, Resources::new(4_000_000_000, gib * GIB))

@@ -20,14 +20,14 @@ pub(super) fn promote(volume: &str, seal: u64, moves: Vec<Move>) -> Command {
     }
 }
 
-fn mounts(number: u8, on: u8) -> Reservation {
+pub(super) fn mounts(number: u8, on: u8) -> Reservation {
     Reservation {
         volumes: vec!["data".to_owned()],
         ..reservation(number, "db", on)
     }
 }
 
-fn standby(world: &World) -> Standby {
+pub(super) fn standby(world: &World) -> Standby {
     standby_of(&world.cluster, "data").expect("a standby")
 }
 
@@ -45,7 +45,7 @@ fn move_db() -> Vec<Move> {
 }
 
 /// Container `db` with volume `data` on node 1, whose standby is node 2.
-fn replicated() -> World {
+pub(super) fn replicated() -> World {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel {
         level: FEATURE_LEVEL,

@@ -1,0 +1,118 @@
+//! Holds on volumes whose data is gone, or may be outdated.
+
+use flotilla_model::Hold;
+
+use super::protection::{mounts, replicated, standby, step};
+use super::*;
+use crate::protection::ProtectionStep;
+use crate::superseded::superseded_volumes_on;
+use crate::volume_holds::{Whereabouts, hold_recovered};
+
+fn remove_node(number: u8) -> Command {
+    let (node, force) = (node(number), true);
+    Command::RemoveNode { node, force }
+}
+
+fn hold(world: &World) -> Option<Hold> {
+    let volume = world.cluster.volume(Realm::DEFAULT, "data");
+    volume.expect("a record").protection.hold.clone()
+}
+
+#[test]
+fn a_removed_nodes_volume_waits_for_a_restore_or_its_removal() {
+    let (name, spec) = ("data".to_owned(), flotilla_model::VolumeSpec::plain("data"));
+    let add = |on: Option<NodeId>| Command::AddVolume {
+        spec: spec.clone(),
+        on,
+        is_created: on.is_some(),
+    };
+    let (on, due) = (None, Vec::new());
+    for end in [add(Some(node(2))), Command::RemoveVolume { name, on, due }] {
+        let mut world = replicated();
+        world.ok(step("data", ProtectionStep::BackedUp(second(0))));
+        world.ok(remove_node(1));
+        // Scripts create their volumes at every start.
+        world.ok(add(None));
+        let why = world.refused(Command::Reserve(mounts(2, 2)));
+        assert!(why.contains("flotilla volume restore data"), "{why}");
+        world.ok(end);
+        world.ok(Command::Reserve(mounts(2, 2)));
+        assert_eq!(hold(&world), None);
+    }
+}
+
+#[test]
+fn a_node_and_its_standby_can_be_removed_once_the_standby_is_off() {
+    let mut world = replicated();
+    world.ok(down(1));
+    world.ok(down(2));
+    assert!(world.refused(remove_node(1)).contains("confirm-lost"));
+    let (node, is_off) = (node(2), true);
+    world.ok(Command::ConfirmLost { node, is_off });
+    world.ok(remove_node(1));
+    assert!(matches!(hold(&world), Some(Hold::Lost { .. })));
+}
+
+#[test]
+fn a_recovered_volume_waits_and_then_follows_the_newest_data() {
+    for number in [1, 2] {
+        let mut world = replicated();
+        let before = standby(&world);
+        hold_recovered(&mut world.cluster);
+        assert_eq!(
+            hold(&world),
+            Some(Hold::Unconfirmed {
+                since: before.pairing
+            })
+        );
+        let another = Reservation {
+            name: "other".to_owned(),
+            ..mounts(2, number)
+        };
+        assert!(
+            world
+                .refused(Command::Reserve(another.clone()))
+                .contains("restored")
+        );
+        assert!(world.refused(remove_node(1)).contains("restored"));
+        let found = Whereabouts {
+            node: node(number),
+            installed: None,
+            copy: None,
+            outdated: Default::default(),
+        };
+        let name = "data".to_owned();
+        world.ok(Command::LocateVolume { name, found });
+        world.ok(Command::Reserve(another));
+        let has_moved = number == 2;
+        assert_eq!(world.cluster.placement(request(1)).is_none(), has_moved);
+        assert_eq!(
+            superseded_volumes_on(&world.cluster, node(1)).count(),
+            usize::from(has_moved)
+        );
+        assert!(has_moved || standby(&world).epoch > before.epoch);
+    }
+}
+
+#[test]
+fn a_recovered_move_neither_resumes_nor_removes_its_destinations_data() {
+    let mut world = replicated();
+    world.ok(Command::BeginVolumeMove(flotilla_model::VolumeMove {
+        id: request(9),
+        realm: Realm::DEFAULT,
+        volumes: ["data".to_owned()].into(),
+        from: node(1),
+        to: node(2),
+        running: Default::default(),
+        by: String::new(),
+        is_drain: false,
+        since: second(0),
+        phase: flotilla_model::VolumeMovePhase::Copying,
+    }));
+    hold_recovered(&mut world.cluster);
+    assert!(world.cluster.volume_moves().all(|it| !it.is_open()));
+    assert_eq!(
+        crate::deferred::deferred_volumes_on(&world.cluster, node(2)).count(),
+        0
+    );
+}

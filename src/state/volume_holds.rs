@@ -1,0 +1,183 @@
+//! Commands for [holds](Hold) on volumes whose data is gone, or may be outdated.
+//!
+//! | hold | begins when | ends when |
+//! | --- | --- | --- |
+//! | lost | a protected volume's node is removed, or no longer has it | it is restored or removed, or its node has it again |
+//! | unconfirmed | the state is recovered from a backup or from one manager | the nodes have reported where its data is |
+//!
+//! A user ends either by creating the volume on a node.
+//!
+//! **Invariant**: a held volume is not newly mounted or moved.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::{
+    Hold, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Change, Cluster, DeferredJob, Refusal, deferred, nodes, placements, protection, superseded,
+    tasks, volume_moves,
+};
+
+/// Where a volume's data is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Whereabouts {
+    /// The node with the newest data.
+    pub node: NodeId,
+    /// The pairing of the last copy that this node has installed.
+    pub installed: Option<u64>,
+    /// The node with the newest standby copy of that data, and its pairing.
+    pub copy: Option<(NodeId, u64)>,
+    /// The nodes with older data.
+    pub outdated: BTreeSet<NodeId>,
+}
+
+/// Fails if a volume is held.
+pub fn check(cluster: &Cluster, realm: Realm, name: &str) -> Result<(), Refusal> {
+    let (record, volume) = (cluster.volume(realm, name), || name.to_owned());
+    match record.and_then(|it| it.protection.hold.as_ref()) {
+        None => Ok(()),
+        Some(Hold::Lost { node }) => Err(Refusal::VolumeLost {
+            volume: volume(),
+            node: node.clone(),
+        }),
+        Some(Hold::Unconfirmed { .. }) => Err(Refusal::VolumeUnconfirmed { volume: volume() }),
+    }
+}
+
+/// Fails if one of the volumes is held.
+pub fn check_all(
+    cluster: &Cluster,
+    names: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Result<(), Refusal> {
+    let mut names = names.into_iter();
+    names.try_for_each(|name| check(cluster, Realm::DEFAULT, name.as_ref()))
+}
+
+/// Fails while a volume that is recorded on a node may have newer data elsewhere. Without the node, it would count as lost.
+pub fn check_node(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
+    check_all(cluster, cluster.volumes_on(node).map(|it| &it.spec.name))
+}
+
+/// Prepares a recovered state. Holds the volumes that may be on other nodes by now: those that are protected, and those
+/// in a move. Moves are not resumed, because they would replace the data at their destinations.
+pub fn hold_recovered(cluster: &mut Cluster) {
+    let mut names = volume_moves::abandon_all(cluster);
+    names.extend(protection::volumes(cluster).map(|it| it.spec.name.clone()));
+    let sources = cluster
+        .nodes()
+        .flat_map(|it| deferred::deferred_volumes_on(cluster, it.id));
+    names.extend(sources.map(str::to_owned));
+    for name in names {
+        let volume = cluster.volume(Realm::DEFAULT, &name);
+        let is_in_doubt =
+            |it: &Volume| it.location.bound().is_some() && it.protection.hold.is_none();
+        let Some(mut volume) = volume.map(|it| Volume::clone(it)).filter(is_in_doubt) else {
+            continue;
+        };
+        let own = &mut volume.protection;
+        let pairing = own.installing.or(own.standby.map(|it| it.pairing));
+        let since = pairing.unwrap_or_else(|| protection::next_number(cluster, own));
+        own.hold = Some(Hold::Unconfirmed { since });
+        cluster.put_volume(volume);
+    }
+}
+
+/// Returns the record of a protected volume whose data was on the node with this name.
+pub(super) fn lost(volume: &Volume, node: String) -> Volume {
+    Volume {
+        location: VolumeLocation::Unbound,
+        // The record outlives the containers that mount it.
+        origin: VolumeOrigin::Requested,
+        protection: Protection {
+            standby: None,
+            identity: None,
+            installing: None,
+            hold: Some(Hold::Lost { node }),
+            ..volume.protection.clone()
+        },
+        ..volume.clone()
+    }
+}
+
+pub(super) fn lose(cluster: &mut Cluster, name: String, node: NodeId) -> Result<Change, Refusal> {
+    volume_moves::check_not_moving(cluster, Realm::DEFAULT, &name)?;
+    let users = cluster.volume_users(Realm::DEFAULT, &name);
+    if users > 0 {
+        return Err(Refusal::VolumeInUse {
+            volume: name,
+            users,
+        });
+    }
+    let volume = cluster.volume(Realm::DEFAULT, &name);
+    if let Some(volume) = volume.filter(|it| it.primary() == Some(node)) {
+        cluster.put_volume(lost(volume, cluster.node_label(node)));
+    }
+    Ok(Change::Volume(name))
+}
+
+pub(super) fn locate(
+    cluster: &mut Cluster,
+    name: String,
+    found: &Whereabouts,
+) -> Result<Change, Refusal> {
+    let node = nodes::expect_node(cluster, found.node)?.id;
+    let before = cluster.volume(Realm::DEFAULT, &name);
+    let Some(before) = before.filter(|it| it.protection.hold.is_some()).cloned() else {
+        return Ok(Change::Volume(name));
+    };
+    let former = before.location.bound().filter(|it| *it != node);
+    let mut volume = match before.location.bound() == Some(node) {
+        true => Volume::clone(&before),
+        false => protection::relocated(&before, node, None),
+    };
+    let (epoch, own) = (
+        protection::next_number(cluster, &before.protection),
+        &mut volume.protection,
+    );
+    let recorded = own.standby.map(|it| (it.node, it.pairing));
+    let copy = found.copy.filter(|it| cluster.node(it.0).is_some());
+    own.identity.take_if(|_| copy.is_some() && copy != recorded);
+    // The keepers may know later epochs than the record.
+    own.standby = copy.or(recorded).map(|(node, pairing)| Standby {
+        node,
+        pairing,
+        epoch,
+        seal: None,
+        flushed: None,
+    });
+    own.installing = own.installing.filter(|it| Some(*it) > found.installed);
+    own.hold = None;
+    cluster.put_volume(volume);
+    let removal = DeferredJob::RemoveVolume { name: name.clone() };
+    cluster.deferred.remove(&(node, removal));
+    cluster.superseded_volumes.remove(&(node, name.clone()));
+    for other in found.outdated.iter().copied().chain(former) {
+        if other != node && cluster.node(other).is_some() {
+            cluster.superseded_volumes.insert((other, name.clone()));
+        }
+    }
+    if let Some(former) = former {
+        release_users(cluster, former, &name);
+    }
+    Ok(Change::Volume(name))
+}
+
+/// Ends the placements that mount outdated data. Containers other than tasks stay on their node, superseded.
+fn release_users(cluster: &mut Cluster, node: NodeId, name: &str) {
+    let users = cluster.placements_on(node);
+    let users = users.filter(|it| it.volumes.iter().any(|it| it == name));
+    for user in Vec::from_iter(users.cloned()) {
+        // Neither can fail: the node exists, and the placement has this container or none.
+        let _ = match user.container {
+            _ if user.belongs_to_task() => {
+                tasks::evict(cluster, &user, "its volume has newer data on another node");
+                continue;
+            }
+            Some(id) => superseded::supersede(cluster, user.request, id, node, user.name.clone()),
+            None => placements::release(cluster, user.request),
+        };
+    }
+}
