@@ -23,7 +23,7 @@ use crate::host::{Host, clock, files, own_file};
 use crate::replica::store::Store;
 use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
-use crate::{backup, jobs, recovery, server};
+use crate::{backup, install, jobs, recovery, server};
 
 /// The interval at which rounds and jobs are started.
 const TICK: Duration = Duration::from_millis(100);
@@ -102,12 +102,18 @@ impl Agent for Keeper {
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
             problem,
-            holds_writers: is_recovering || rounds.is_any_running() || context.host.stops.has_any(),
+            holds_writers: is_recovering
+                || store.is_none()
+                || rounds.is_any_running()
+                || context.host.stops.has_any(),
             has_interrupted_restores: backup::resumption::has_any(),
             unconfirmed_boot: (context.host.stops.needs_leader()).then(|| clock::boot().to_owned()),
             primaries: rounds.status(&configuration, (&leases, &fenced), clock::monotonic()),
             copies: store.map_or_else(Default::default, |store| {
                 context.grants.status(&configuration, store.generations())
+            }),
+            installed: store.map_or_else(Default::default, |_| {
+                install::last_installed(&configuration.unconfirmed)
             }),
             jobs: context.jobs.lock().results().clone(),
         })

@@ -1,6 +1,6 @@
 //! Carries out the [steps](flotilla_keeper_decisions::install) that make data the content of a volume.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs, io};
@@ -43,6 +43,12 @@ pub(crate) fn install(context: &Context, installation: &Installation) -> Result<
             )
         }
     }
+}
+
+/// Returns the pairing of the last copy that was installed for each volume. One whose record is unreadable is left out.
+pub(crate) fn last_installed(volumes: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
+    let read = |it: &String| Some((it.clone(), files::load(&own_file(INSTALLED).join(it)).ok()?));
+    volumes.iter().filter_map(read).collect()
 }
 
 /// Installs the tree in `directory`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_switch_protocol::keeper::{Job, Outcome};
 
 use crate::context::{Context, spawn};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::replica::{rounds, scrub};
 use crate::{backup, install};
 
@@ -37,6 +37,19 @@ fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
             Vec::from_iter(results)
                 .into_iter()
                 .collect::<Result<()>>()?;
+            Ok(Outcome::Done)
+        }
+        Job::KeepStopped(container) => context.host.stops.forget(container).map(|()| Outcome::Done),
+        Job::Settle(volumes) => {
+            context.host.stops.wait();
+            context.resume_writers()?;
+            // Another thread may be starting them.
+            context.host.stops.wait();
+            for name in volumes {
+                if context.host.volume(name)?.is_replaced {
+                    return Err(Error::ReplacedDirectory(name.clone()));
+                }
+            }
             Ok(Outcome::Done)
         }
         Job::Install(installation) => {

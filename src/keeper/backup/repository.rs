@@ -1,10 +1,11 @@
 //! Opens a repository, and lists and deletes its snapshots.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use flotilla_switch_protocol::agent::Secret;
-use flotilla_switch_protocol::keeper::{Retention, Snapshot};
+use flotilla_switch_protocol::keeper::{Outcome, Retention, Snapshot};
 use rustic_core::jiff::{Span, Zoned};
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{
@@ -137,6 +138,20 @@ impl Repository {
     pub(super) fn list(&self, volume: &str) -> Result<Vec<Snapshot>> {
         let snapshots = self.snapshots(&path_of(volume))?;
         Ok(snapshots.iter().map(|it| describe(it, volume)).collect())
+    }
+
+    /// Returns the latest snapshot of each volume.
+    pub(super) fn volumes(&self) -> Result<Outcome> {
+        let (all, mut latest) = (self.matching_snapshots(|_| true)?, BTreeMap::new());
+        for snapshot in &all {
+            let names = snapshot
+                .paths
+                .iter()
+                .filter_map(|it| it.strip_prefix(VOLUMES));
+            latest.extend(names.map(|name| (name, snapshot)));
+        }
+        let entry = |(name, it)| (describe(it, name), Description::of(it).labels);
+        Ok(Outcome::Volumes(latest.into_iter().map(entry).collect()))
     }
 
     /// Deletes unused data. It is only marked at first, because a restore in progress may refer to it.

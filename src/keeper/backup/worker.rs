@@ -59,7 +59,7 @@ fn limit_cpus() -> io::Result<()> {
 
 fn storage(order: &Order, location: &Location) -> Result<Arc<dyn Storage>> {
     let timeout = match order.job {
-        Job::Connect(..) | Job::Open(..) | Job::List(..) => retry::BRIEF,
+        Job::Connect(..) | Job::Open(..) | Job::List(..) | Job::ListVolumes(_) => retry::BRIEF,
         _ => retry::LONG,
     };
     Ok(match (location, &order.remote) {
@@ -120,6 +120,7 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
         (Job::List(repository, volume), _) => {
             access(repository).step(|it| it.list(volume).map(Outcome::Snapshots))
         }
+        (Job::ListVolumes(repository), _) => access(repository).step(|it| it.volumes()),
         (Job::Restore(repository, volume, snapshot), Some((target, ids))) => access(repository)
             .step(|it| restore::restore(it, volume, snapshot.as_deref(), (target, *ids))),
         (Job::Verify(repository, volume), _) => {
@@ -135,8 +136,15 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
         (Job::PruneInPlace(repository), _) => {
             access(repository).step(|it| it.prune(false).map(done))
         }
-        (Job::Open(..) | Job::Restore(..) | Job::Flush(_) | Job::Scrub(_) | Job::Install(_), _) => {
-            Err(invalid())
-        }
+        (
+            Job::Open(..)
+            | Job::Restore(..)
+            | Job::Flush(_)
+            | Job::Scrub(_)
+            | Job::KeepStopped(_)
+            | Job::Settle(_)
+            | Job::Install(_),
+            _,
+        ) => Err(invalid()),
     }
 }

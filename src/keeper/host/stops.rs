@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use flotilla_keeper_decisions::resume::{Container, Step, Stop, next_step};
-use flotilla_switch_protocol::keeper::Configuration;
+use flotilla_switch_protocol::keeper::{Configuration, Job};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
@@ -124,6 +124,19 @@ impl Stops {
         at_once(&records, |(id, stop)| self.undo(id, stop, situation));
     }
 
+    /// Waits until no copy needs containers stopped.
+    pub(crate) fn wait(&self) {
+        drop(self.records.lock());
+    }
+
+    /// Leaves a container as it is. Waits for a copy that has stopped containers.
+    pub(crate) fn forget(&self, id: &str) -> Result<()> {
+        let mut guard = self.records.lock();
+        let records = self.loaded(&mut guard)?;
+        records.remove(id);
+        Ok(files::save(&self.file, records)?)
+    }
+
     /// Returns true while any container is stopped, or may be.
     pub(crate) fn has_any(&self) -> bool {
         let records = self.records.try_lock();
@@ -166,6 +179,10 @@ impl Stops {
 
     /// Takes the next step for a container, and returns it.
     fn undo(&self, id: &str, stop: &Stop, situation: Situation<'_>) -> Result<Step> {
+        let mut jobs = situation.0.jobs.values();
+        if jobs.any(|it| matches!(it, Job::KeepStopped(kept) if kept == id)) {
+            return Ok(Step::Forget);
+        }
         let details = self.engine.inspect(id)?;
         let container = details.as_ref().map(|it| Container {
             started_at: started_at(it),

@@ -57,6 +57,7 @@ fn idle() -> Status {
         unconfirmed_boot: None,
         primaries: BTreeMap::new(),
         copies: BTreeMap::new(),
+        installed: BTreeMap::new(),
         jobs: BTreeMap::new(),
     }
 }

@@ -62,6 +62,10 @@ pub struct Configuration {
     /// Repeats [`Status::unconfirmed_boot`], which shows that this configuration is not from before that boot.
     #[serde(default)]
     pub boot: Option<String>,
+    /// The volumes about which the keeper may know more than a leader that was restored from a backup. It keeps its
+    /// previous configuration for them, and reports [`Status::installed`].
+    #[serde(default)]
+    pub unconfirmed: BTreeSet<String>,
 }
 
 impl Partial for Configuration {
@@ -69,7 +73,25 @@ impl Partial for Configuration {
         true
     }
 
-    fn fill_from(&mut self, _previous: &Self) {}
+    fn fill_from(&mut self, previous: &Self) {
+        for name in &self.unconfirmed {
+            let (primary, standby) = (previous.primaries.get(name), previous.standbys.get(name));
+            self.primaries.remove(name);
+            self.primaries
+                .extend(primary.map(|it| (name.clone(), it.clone())));
+            self.standbys
+                .extend(standby.map(|it| (name.clone(), it.clone())));
+            self.superseded.remove(name);
+            self.superseded
+                .extend(previous.superseded.get(name).cloned());
+            self.backed_up.extend(previous.backed_up.get(name).cloned());
+            let nodes = primary.map(|it| &it.standby).into_iter();
+            let nodes = nodes.chain(standby.map(|it| &it.primary));
+            let peers = nodes.filter_map(|it| previous.peers.get_key_value(it));
+            self.peers
+                .extend(peers.map(|(id, peer)| (id.clone(), peer.clone())));
+        }
+    }
 }
 
 /// Another node.
@@ -234,6 +256,8 @@ pub enum Job {
     SaveState(Repository, String, Retention),
     /// Lists the snapshots of a volume. Results in [`Outcome::Snapshots`], oldest first.
     List(Repository, String),
+    /// Lists the volumes that have snapshots. Results in [`Outcome::Volumes`].
+    ListVolumes(Repository),
     /// Restores a volume's snapshot, by default the latest, to a directory that lasts as long as the job. Results in
     /// [`Outcome::Restored`].
     Restore(Repository, String, Option<String>),
@@ -247,6 +271,11 @@ pub enum Job {
     Flush(BTreeSet<String>),
     /// Reads standby copies back. Fails unless they are intact. The next [`Job::Flush`] then repairs them.
     Scrub(BTreeSet<String>),
+    /// Keeps the container with this ID stopped after a copy, because a user has stopped it too.
+    KeepStopped(String),
+    /// Waits for a copy that has stopped containers, and starts them again. Fails if the directory of one of these volumes
+    /// was replaced.
+    Settle(BTreeSet<String>),
     /// Makes data the content of a volume.
     Install(Installation),
 }
@@ -261,10 +290,15 @@ impl Job {
             | Self::List(repository, _)
             | Self::Restore(repository, ..)
             | Self::Verify(repository, _)
+            | Self::ListVolumes(repository)
             | Self::Probe(repository)
             | Self::Prune(repository)
             | Self::PruneInPlace(repository) => Some(&repository.location),
-            Self::Flush(_) | Self::Scrub(_) | Self::Install(_) => None,
+            Self::Flush(_)
+            | Self::Scrub(_)
+            | Self::KeepStopped(_)
+            | Self::Settle(_)
+            | Self::Install(_) => None,
         }
     }
 }
@@ -333,6 +367,10 @@ pub struct Status {
     pub primaries: BTreeMap<String, PrimaryStatus>,
     /// The standby copies that it has or expects.
     pub copies: BTreeMap<String, CopyStatus>,
+    /// For each of [`Configuration::unconfirmed`], the pairing of the last copy that was installed here. A volume is
+    /// missing if that is unknown.
+    #[serde(default)]
+    pub installed: BTreeMap<String, Option<u64>>,
     /// The results of the jobs that have started; `None` while one runs.
     pub jobs: BTreeMap<String, Option<Result<Outcome, String>>>,
 }
@@ -414,6 +452,8 @@ pub enum Outcome {
     },
     /// Snapshots.
     Snapshots(Vec<Snapshot>),
+    /// The latest snapshot of each volume, with the labels that it had then.
+    Volumes(Vec<(Snapshot, BTreeMap<String, String>)>),
     /// The snapshot that was restored, and the labels that its volume had.
     Restored(Snapshot, BTreeMap<String, String>),
 }

@@ -94,6 +94,7 @@ impl Process {
         self.watchdog.on_heartbeat(heartbeat, now);
         let fenced = BTreeSet::from_iter((!node.fenced.is_empty()).then(|| VOLUME.to_owned()));
         Status {
+            installed: Default::default(),
             key: PublicKey([0; 32]),
             problem: None,
             holds_writers: self.rounds.is_any_running() || !node.disk.stops.is_empty(),
@@ -178,8 +179,7 @@ impl Process {
 
     /// Does what the keeper does in the background.
     fn maintain(&mut self, node: &mut Node, now: Duration) {
-        let is_held = self.copies.front().is_some_and(|(it, _)| it.needs_stops());
-        if !is_held && !node.host.is_hung() {
+        if !self.holds_stops() && !node.host.is_hung() {
             self.needs_leader = copying::resume(self, node, now);
         }
         let configuration = &self.configuration;
@@ -221,6 +221,12 @@ impl Process {
                         .ok_or_else(|| "the copy is damaged".to_owned())
                 }),
                 (Job::Install(it), _) => installing::step(&it.content, node, others),
+                (Job::KeepStopped(_) | Job::Settle(_), _) if self.holds_stops() => Ok(false),
+                (Job::KeepStopped(id), _) => node
+                    .disk
+                    .write(|it| drop(it.stops.remove(id)))
+                    .map(|()| true),
+                (Job::Settle(volumes), _) => self.settle(volumes, node, others.now),
                 _ => Err("the job is impossible here".to_owned()),
             };
             match result {
@@ -230,6 +236,27 @@ impl Process {
         }
         self.running
             .extend(self.jobs.start_new(&self.configuration));
+    }
+
+    /// Returns true while a copy needs containers stopped.
+    fn holds_stops(&self) -> bool {
+        self.copies.front().is_some_and(|(it, _)| it.needs_stops())
+    }
+
+    fn settle(
+        &mut self,
+        volumes: &BTreeSet<String>,
+        node: &mut Node,
+        now: Duration,
+    ) -> Result<bool, String> {
+        if node.host.is_hung() {
+            return Ok(false);
+        }
+        self.needs_leader = copying::resume(self, node, now);
+        match volumes.contains(VOLUME) && node.is_unmounted() {
+            true => Err("its directory was replaced".to_owned()),
+            false => Ok(true),
+        }
     }
 
     fn end_job(&mut self, started: Started, result: Result<(), String>, node: &Node) {
