@@ -61,6 +61,13 @@ pub struct Mount {
     pub(crate) json: Map<String, Value>,
 }
 
+impl Mount {
+    /// Returns the labels for a new volume. They may contain templates.
+    pub const fn labels(&self) -> &BTreeMap<String, String> {
+        &self.labels
+    }
+}
+
 /// A secret or config that is mounted as a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FileReference {

@@ -77,6 +77,26 @@ impl Options {
         Ok(options)
     }
 
+    /// Describes the options that cannot work together.
+    pub fn conflicts(&self) -> Vec<&'static str> {
+        let rules = [
+            (
+                self.max_loss.is_some() && self.replica.is_none(),
+                "automatic failover needs the option replica",
+            ),
+            (
+                self.max_loss
+                    .zip(self.replica)
+                    .is_some_and(|(limit, interval)| limit <= interval),
+                "automatic failover needs a max-loss that is longer than the interval of the replica",
+            ),
+        ];
+        rules
+            .into_iter()
+            .filter_map(|(applies, why)| applies.then_some(why))
+            .collect()
+    }
+
     /// The error describes the valid values.
     fn set(&mut self, name: &str, text: &str) -> Result<(), &'static str> {
         let is_off = values::boolean(text) == Some(false);

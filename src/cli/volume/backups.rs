@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use flotilla_model::admin_api::{
-    BackupRequest, OpenedRepository, REPOSITORY, RepositoryOptions, RepositoryRequest,
-    RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob,
+    BackedUpVolume, BackupRequest, OpenedRepository, REPOSITORY, REPOSITORY_VOLUMES,
+    RepositoryOptions, RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob,
 };
 use flotilla_model::resources::Memory;
 use serde::Serialize;
@@ -191,6 +191,23 @@ pub(super) async fn list(
             ]
         })?,
     )
+}
+
+pub(super) async fn list_volumes(
+    client: &Client,
+    format: &Format,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let volumes: Vec<BackedUpVolume> = client.get(REPOSITORY_VOLUMES).await?;
+    let header = ["VOLUME", "LATEST SNAPSHOT", "TIME", "SIZE"];
+    Ok(format.print(out, &volumes, header, |it| {
+        [
+            it.path.as_ref().unwrap_or(&it.name).clone(),
+            format!("{:.8}", it.latest.id),
+            format!("{:.0}", it.latest.time),
+            Memory(it.latest.bytes).to_string(),
+        ]
+    })?)
 }
 
 impl Restore {

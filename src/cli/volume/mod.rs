@@ -56,10 +56,10 @@ enum Command {
         force: bool,
     },
 
-    /// List the backups of a volume
+    /// List the backups of a volume, or the volumes that have backups
     Snapshots {
-        #[command(flatten)]
-        name: Name,
+        /// Volume name, or the path of a project's data directory, such as ./data or shop:./data
+        volume: Option<String>,
 
         #[command(flatten)]
         format: Format,
@@ -83,7 +83,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Name {
-    /// Volume name, or the path of a project's data directory, such as ./data
+    /// Volume name, or the path of a project's data directory, such as ./data or shop:./data
     volume: String,
 }
 
@@ -122,10 +122,11 @@ impl Volume {
                 Command::Backup { name, force } => {
                     backups::back_up(client, &name, force, out).await
                 }
-                Command::Snapshots { name, format } => {
-                    backups::list(slow, &name, &format, out).await
-                }
-                Command::Restore(request) => request.run(client, out).await,
+                Command::Snapshots { volume, format } => match volume {
+                    Some(volume) => backups::list(slow, &Name { volume }, &format, out).await,
+                    None => backups::list_volumes(slow, &format, out).await,
+                },
+                Command::Restore(request) => request.run(slow, out).await,
                 Command::Promote(request) => request.run(slow, out).await,
                 Command::Move(request) => request.run(client, out).await,
             }

@@ -15,6 +15,7 @@ pub(crate) mod jobs;
 pub(crate) mod queries;
 mod rounds;
 pub(crate) mod socket_links;
+mod stops;
 mod sync;
 pub(crate) mod tracker;
 

@@ -400,6 +400,9 @@ impl Containers {
             .view(|view| engine_create::call(view, input, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
         let stop_timeout = call.body.as_deref().and_then(stop_timeout_of_create);
+        self.volumes
+            .apply_mount_labels(input.wanted, request)
+            .await?;
         let (_guard, refused) = self.volumes.ensure_volumes(input.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);

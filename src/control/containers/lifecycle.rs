@@ -12,7 +12,7 @@ use flotilla_planner::reconcile::{
 use flotilla_planner::requests::containers::capacity;
 use flotilla_planner::scheduler::{self, Scheduler};
 use flotilla_planner::view::{View, networks, overlay};
-use flotilla_state::{Change, Cluster, Command, Refusal, volume_moves};
+use flotilla_state::{Change, Cluster, Command, Refusal, volume_holds, volume_moves};
 use futures_util::future::BoxFuture;
 use raft_store::ProposeError;
 
@@ -124,6 +124,8 @@ impl Containers {
                 return Ok(Starting { _mark: None });
             };
             self.check_volumes_not_moving(container)?;
+            volume_holds::check_all(&self.core.cluster(), container.volumes.iter())
+                .map_err(Error::Refused)?;
             if let Some(why) = self
                 .core
                 .view(|view| overlay::why_not_started(view, container))

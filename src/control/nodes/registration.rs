@@ -14,7 +14,7 @@ use flotilla_planner::requests::nodes::bootstrap::contacts;
 use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, Command, Refusal};
+use flotilla_state::{Cluster, Command, Refusal, volume_holds};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
@@ -28,6 +28,8 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting manager waits for the first lists of its engines.
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a removal waits for the nodes to report on held volumes.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
@@ -135,6 +137,13 @@ impl Nodes {
 
     /// Removes a node from the cluster. Its engine keeps all its objects.
     pub async fn remove_node(&self, node: NodeId, force: bool) -> Result<(), Error> {
+        // A `confirm-lost` just before this request may be about to end the holds on the node's volumes.
+        if volume_holds::check_node(&self.core.cluster(), node).is_err() {
+            let located = self
+                .core
+                .until_state(|it| volume_holds::check_node(it, node).is_ok());
+            let _ = tokio::time::timeout(HOLD_TIMEOUT, located).await;
+        }
         let _joining = self.membership_lock.lock().await;
         let host = self.core.fleet.host(&node).filter(|host| host.is_up());
         let agents = self.core.view(|view| {

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use flotilla_engine::ListKind;
 use flotilla_model::admin_api::{BackupRequest, Snapshot, VolumeJob};
-use flotilla_model::{Caller, NodeId, RequestId};
+use flotilla_model::{Caller, Findings, NodeId, RequestId};
 use flotilla_planner::overlay::protocol::keeper::{
     self, Content, INBOX, Installation, Job, Outcome, Repository, own_volume,
 };
 use flotilla_planner::protection::backups::{self, Restore, Target, has_passed};
 use flotilla_runtime::clock;
+use flotilla_state::VOLUME_RECOVERY;
 use flotilla_state::protection::{ProtectionStep, RepositoryStep};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use jiff::Timestamp;
@@ -24,7 +25,6 @@ use crate::leader::term::Term;
 
 /// The shortest interval at which scheduled backups include the cluster's state.
 const STATE_INTERVAL: Duration = Duration::from_hours(1);
-const FAILED_TRIAL: &str = "the trial restore has failed";
 const PRUNE_INTERVAL: Duration = Duration::from_hours(24);
 /// The number of chunks of the state that are sent to a node at once. Each has 1 MiB at most.
 const STATE_CHUNKS: usize = 32;
@@ -65,17 +65,6 @@ impl Protector {
         .await
     }
 
-    /// Lists the snapshots of a volume, oldest first.
-    pub async fn snapshots(&self, name: String) -> Result<Vec<Snapshot>, Error> {
-        let repository = self.open_repository()?;
-        let (node, term) = (self.node_for(&repository.location)?, self.core.term());
-        let listed = self
-            .core
-            .run_on_keeper(&term, node, Job::List(repository, name))
-            .await?;
-        Ok(snapshots_in(listed)?.into_iter().map(describe).collect())
-    }
-
     /// Backs up a volume with those that share its pause. Trial restores and the repository's upkeep follow when they
     /// are due. Their failures are shown with the volume. A scheduled backup has no `request`.
     pub(super) async fn back_up_now(
@@ -88,7 +77,7 @@ impl Protector {
         let shared = term.protection.repository.read().await;
         let (volume, repository) = (record(&self.core.cluster(), name)?, self.open_repository()?);
         volume.checked_options().map_err(Error::Conflict)?;
-        let (node, began) = (primary_of(&volume)?, clock::now());
+        let (node, began) = (primary_of(&self.core.cluster(), &volume)?, clock::now());
         let mut sources = self.core.view(|view| backups::sources(view, &volume));
         if let Some(own) = sources.get_mut(name) {
             own.accepts_new_directory = request.is_some_and(|it| it.force);
@@ -107,34 +96,50 @@ impl Protector {
                 .await?;
         }
         let upkeep = self.keep_up(term, node, &repository, is_manual).await;
+        let mut failure = None;
         for snapshot in &snapshots {
-            let (volume, warnings) = (&snapshot.volume, snapshot.warnings.iter().cloned());
-            let verified = self.verify_if_due(term, node, &repository, snapshot).await;
-            let failures = [
-                verified.err().map(|why| format!("{FAILED_TRIAL}: {why}")),
-                upkeep.clone().err(),
-            ];
-            let failures: Vec<_> = warnings.chain(failures.into_iter().flatten()).collect();
-            failures
-                .iter()
-                .for_each(|why| tracing::warn!(volume, "{why}"));
-            term.protection
-                .follow_ups
-                .lock()
-                .insert(volume.clone(), failures);
+            let volume = &snapshot.volume;
+            let trial = self.verify_if_due(term, node, &repository, snapshot).await;
+            let trial = trial
+                .err()
+                .map(|why| format!("the trial restore has failed: {why}"));
+            let findings = Findings {
+                has_failed_trial: trial.is_some(),
+                problems: (snapshot.warnings.iter().cloned())
+                    .chain(trial)
+                    .chain(upkeep.clone().err())
+                    .collect(),
+            };
+            if volume == name {
+                failure = findings.problems.first().cloned();
+            }
+            self.record_findings(term, volume, findings).await?;
         }
-        let failure = term
-            .protection
-            .follow_ups
-            .lock()
-            .get(name)
-            .and_then(|it| it.first().cloned());
         match failure.filter(|_| is_manual) {
             Some(why) => Err(Error::Conflict(format!(
                 "the volume was backed up, but {why}"
             ))),
             None => Ok(snapshots.into_iter().map(describe).collect()),
         }
+    }
+
+    async fn record_findings(
+        &self,
+        term: &Term,
+        volume: &str,
+        findings: Findings,
+    ) -> Result<(), Error> {
+        for problem in &findings.problems {
+            tracing::warn!(volume, problem, "a backup has a problem");
+        }
+        let cluster = self.core.cluster();
+        if record(&cluster, volume)?.protection.findings == findings
+            || cluster.feature_level() < VOLUME_RECOVERY
+        {
+            return Ok(());
+        }
+        self.commit_step(term, volume, ProtectionStep::Found(findings))
+            .await
     }
 
     async fn verify_if_due(
@@ -147,9 +152,7 @@ impl Protector {
         let name = &snapshot.volume;
         let volume = record(&self.core.cluster(), name)?;
         let is_due = |interval| has_passed(clock::now(), volume.protection.verified, interval);
-        // One that has failed is repeated after the next backup.
-        let has_failed = (term.protection.follow_ups.lock().get(name))
-            .is_some_and(|it| it.iter().any(|it| it.starts_with(FAILED_TRIAL)));
+        let has_failed = volume.protection.findings.has_failed_trial;
         if !(snapshot.needs_trial || has_failed || volume.options().verify.is_some_and(is_due)) {
             return Ok(());
         }
@@ -292,14 +295,14 @@ impl Protector {
     }
 }
 
-fn snapshots_in(outcome: Outcome) -> Result<Vec<keeper::Snapshot>, Error> {
+pub(super) fn snapshots_in(outcome: Outcome) -> Result<Vec<keeper::Snapshot>, Error> {
     match outcome {
         Outcome::Snapshots(snapshots) => Ok(snapshots),
         _ => Err(unexpected()),
     }
 }
 
-fn describe(snapshot: keeper::Snapshot) -> Snapshot {
+pub(super) fn describe(snapshot: keeper::Snapshot) -> Snapshot {
     Snapshot {
         id: snapshot.id,
         volume: snapshot.volume,

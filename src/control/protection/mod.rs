@@ -8,9 +8,11 @@
 //! | `promotion` | failover |
 //! | `repository` | setting it, and opening it for jobs |
 //! | `backups` | backups and restores |
+//! | `catalogue` | what the repository has, by the names that users know |
 //! | `operations` | those that clients wait for |
 
 mod backups;
+mod catalogue;
 mod operations;
 mod promotion;
 mod repository;
@@ -32,7 +34,7 @@ use flotilla_planner::protection::{Statuses, Work, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
 use flotilla_runtime::clock;
 use flotilla_state::protection::{self, ProtectionStep};
-use flotilla_state::{Cluster, Command};
+use flotilla_state::{Cluster, Command, volume_holds};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
@@ -72,8 +74,6 @@ pub(crate) struct ProtectionState {
     obstacles: Mutex<BTreeMap<String, String>>,
     /// Since when another node has been a better standby for each volume.
     misplaced: Mutex<BTreeMap<String, Instant>>,
-    /// Why the last trial restore of each volume, or the upkeep after its backup, has failed.
-    follow_ups: Mutex<BTreeMap<String, Vec<String>>>,
     /// Held while the cluster's state is saved or the repository is pruned. It has the time of the last prune after a failure.
     upkeep: tokio::sync::Mutex<Option<jiff::Timestamp>>,
     /// Backups share it, and a prune needs it alone: it would hide data that a new snapshot refers to.
@@ -254,14 +254,6 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
     let obstacle = state.obstacles.lock().get(name).cloned();
     let obstacle = obstacle.filter(|_| volume.protection.standby.is_some());
     failures.extend(obstacle.map(|why| format!("its copy cannot be promoted: {why}")));
-    failures.extend(
-        state
-            .follow_ups
-            .lock()
-            .get(name)
-            .cloned()
-            .unwrap_or_default(),
-    );
     status::of(view, statuses, volume, failures)
 }
 
@@ -273,7 +265,8 @@ fn record(cluster: &Cluster, name: &str) -> Result<Arc<Volume>, Error> {
         .ok_or_else(missing)
 }
 
-fn primary_of(volume: &Volume) -> Result<NodeId, Error> {
+fn primary_of(cluster: &Cluster, volume: &Volume) -> Result<NodeId, Error> {
+    volume_holds::check(cluster, volume.realm, &volume.spec.name).map_err(Error::Refused)?;
     let why = || Error::Conflict(format!("volume {} is on no node yet", volume.spec.name));
     volume.primary().ok_or_else(why)
 }

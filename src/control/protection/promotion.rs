@@ -49,6 +49,7 @@ impl Protector {
         let term = self.core.term();
         term.ensure_current()?;
         let volume = record(&self.core.cluster(), name)?;
+        primary_of(&self.core.cluster(), &volume)?;
         self.with_statuses(&term, |view, statuses| {
             failover::check_needed(view, statuses, &volume)?;
             failover::usable_copy(view, statuses, &volume)
@@ -97,7 +98,7 @@ impl Protector {
 
     async fn candidate(&self, term: &Term, name: &str) -> Result<Candidate, Error> {
         let cluster = self.core.cluster();
-        let from = primary_of(&*record(&cluster, name)?)?;
+        let from = primary_of(&cluster, &*record(&cluster, name)?)?;
         let plan = self
             .rescheduler
             .node_loss_plan(from, MoveReason::Lost)

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_model::Backoff;
-use flotilla_planner::protection::{Work, decide, next_step};
+use flotilla_planner::protection::{Work, decide, next_step, whereabouts};
 use flotilla_runtime::clock;
-use flotilla_state::protection;
+use flotilla_state::{Command, protection};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
@@ -93,6 +93,7 @@ impl Protector {
                     None => Ok(()),
                 }
             }
+            Work::Locate(name) => self.locate(term, name).await,
             Work::ChooseStandbys(node) => self.choose_standbys(term, *node).await.map(drop),
             Work::ReviewStandbys(node) | Work::SendImages(node) => {
                 self.review_standbys(term, *node).await
@@ -101,6 +102,20 @@ impl Protector {
             Work::Install(name, pairing) => self.install(term, name, *pairing).await,
             Work::BackUp(name) => self.back_up_now(term, name, None).await.map(drop),
         }
+    }
+
+    async fn locate(&self, term: &Term, name: &str) -> Result<(), Error> {
+        let found = self.with_statuses(term, |view, statuses| {
+            whereabouts::find(view, statuses, &*record(view.cluster, name).ok()?)?.ok()
+        });
+        let Some(found) = found else {
+            return Ok(());
+        };
+        let node = self.core.view(|view| view.node_name(found.node));
+        tracing::info!(volume = name, node, "found the data of a volume");
+        let name = name.to_owned();
+        let command = Command::LocateVolume { name, found };
+        self.core.commit_in(term, command).await.map(drop)
     }
 }
 

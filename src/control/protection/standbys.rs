@@ -43,7 +43,10 @@ impl Protector {
             for name in &group.volumes {
                 let volume = record(&cluster, name)?;
                 let before = volume.protection.standby;
-                if before.map(|it| it.node) != Some(node) && volume.options().replica.is_some() {
+                if before.map(|it| it.node) != Some(node)
+                    && volume.options().replica.is_some()
+                    && volume.protection.hold.is_none()
+                {
                     let (previous, node) = (before.map(|it| it.pairing), Some(node));
                     self.commit_step(term, name, ProtectionStep::SetStandby { previous, node })
                         .await?;

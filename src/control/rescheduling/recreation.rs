@@ -490,6 +490,7 @@ impl Rescheduler {
         id: ContainerId,
         run: u32,
     ) -> Result<(), JobError> {
+        self.core.until_copied(term, host, id).await;
         let request = match term.log.expected().placement_of(id) {
             Some(placement) if placement.run == run => placement.request,
             _ => return Ok(()),

@@ -27,7 +27,12 @@ impl Volumes {
         } else {
             host.reread(ListKind::Volumes).await;
         }
-        match self.missing_volume(name) {
+        // Compose creates a volume that it does not find, and its containers would then start without their data.
+        let cluster = self.core.cluster();
+        let is_protected = cluster
+            .volume(Realm::DEFAULT, name)
+            .is_some_and(|it| it.is_protected());
+        match self.missing_volume(name).filter(|_| !is_protected) {
             Some((host, spec)) => self.add_volume_on(spec, &host, caller).await,
             None => Ok(None),
         }

@@ -3,6 +3,7 @@
 mod deferred_removal;
 mod missing;
 pub(crate) mod operations;
+mod protected;
 mod stray;
 
 use std::sync::Arc;

@@ -28,7 +28,7 @@ use flotilla_model::{
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
-use flotilla_state::{Command, Refusal, Reservation, protection, stray_volumes};
+use flotilla_state::{Command, Refusal, Reservation, VOLUME_RECOVERY, protection, stray_volumes};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
@@ -44,7 +44,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for removing a volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for listing volumes.
-const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time after the start of a term in which an engine may still carry out an earlier leader's removal of a stray volume.
 const STRAY_REMOVAL_GRACE: Duration = Duration::from_secs(5);
@@ -191,6 +191,7 @@ impl Volumes {
         self.wait_for_stray_removals(wanted, host.info.id).await?;
         for mounted in &wanted.volumes {
             self.until_installed(&mounted.name).await?;
+            self.check_not_lost(&mounted.name, host).await?;
         }
         let lock = self.locks.for_creation(host.info.id).await;
         let cluster = self.core.cluster();
@@ -491,8 +492,19 @@ impl Volumes {
                 continue;
             }
             tracing::info!(volume = name, "a volume was removed on its engine");
-            let on = Some(host.info.id);
-            match forget_volume(&term, &name, on, Vec::new(), &caller).await {
+            let (node, record) = (host.info.id, cluster.volume(Realm::DEFAULT, &name));
+            let is_held = record.is_some_and(|it| it.is_protected() && it.primary() == Some(node));
+            let forgotten = match is_held && cluster.feature_level() >= VOLUME_RECOVERY {
+                true => self
+                    .core
+                    .commit_in(&term, Command::LoseVolume { name, node })
+                    .await
+                    .map(drop),
+                false => forget_volume(&term, &name, Some(node), Vec::new(), &caller)
+                    .await
+                    .map(drop),
+            };
+            match forgotten {
                 Err(error @ Error::Commit(_)) => result = Err(error.into()),
                 forgotten => self.core.log_failure(forgotten),
             }

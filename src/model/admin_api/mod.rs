@@ -49,9 +49,9 @@ pub use nodes::{
 };
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
 pub use protection::{
-    BackupRequest, OpenedRepository, PromoteOptions, PromoteRequest, Promotion, REPOSITORY,
-    Repository, RepositoryOptions, RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS,
-    VolumeJob, VolumeStatus,
+    BackedUpVolume, BackupRequest, OpenedRepository, PromoteOptions, PromoteRequest, Promotion,
+    REPOSITORY, REPOSITORY_VOLUMES, Repository, RepositoryOptions, RepositoryRequest,
+    RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob, VolumeStatus,
 };
 pub use rebalancing::{Balance, GroupMove, Rebalance, RebalanceRequest, Usage};
 pub use role::{ClientRole, Role};

@@ -276,6 +276,16 @@ fn protection(api: &mut Api) {
         "The snapshots, oldest first. The volume need not exist any more.",
     );
     api.operation(
+        "get",
+        REPOSITORY_VOLUMES,
+        "listBackedUpVolumes",
+        "List the volumes that have backups",
+    )
+    .json::<Vec<BackedUpVolume>>(
+        200,
+        "The volumes in the repository, including those that no longer exist.",
+    );
+    api.operation(
         "post",
         &path("restore"),
         "restoreVolume",

@@ -9,6 +9,8 @@ use crate::parse::age;
 
 /// Path of the repository for backups.
 pub const REPOSITORY: &str = "/flotilla/v1/repository";
+/// Path of the volumes in that repository.
+pub const REPOSITORY_VOLUMES: &str = "/flotilla/v1/repository/volumes";
 /// Path of the backups and restores in progress: `/flotilla/v1/volume-jobs/{job}`.
 pub const VOLUME_JOBS: &str = "/flotilla/v1/volume-jobs";
 
@@ -159,6 +161,20 @@ pub struct Snapshot {
     pub bytes: u64,
     /// The size that it added to the repository.
     pub added_bytes: u64,
+}
+
+/// A volume that has snapshots in the repository.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct BackedUpVolume {
+    /// The name.
+    pub name: String,
+    /// For a data directory, its project and its path, as in `shop:./data`. Requests accept this in place of the name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// Its latest snapshot.
+    pub latest: Snapshot,
 }
 
 /// The body of `POST /flotilla/v1/volumes/{volume}/backup`.

@@ -104,6 +104,8 @@ pub struct Volumes {
     pub copies: BTreeMap<String, (ClusterId, Origin)>,
     /// The engine has a keeper's own volume, which is hidden too.
     pub has_keepers: bool,
+    /// False until the engine has sent its list.
+    pub is_known: bool,
 }
 
 /// A volume as engines list it.
@@ -126,7 +128,10 @@ impl Volumes {
         }
         let response: Response = serde_json::from_slice(body)?;
         let mut items = response.volumes.unwrap_or_default();
-        let mut volumes = Self::default();
+        let mut volumes = Self {
+            is_known: true,
+            ..Self::default()
+        };
         items.retain(|item| {
             let item = View::parse(item.get().as_bytes()).ok();
             if item.is_some_and(|it| is_keepers(&it.text_of("Name"))) {

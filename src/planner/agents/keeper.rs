@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_model::{NodeId, Realm, Volume};
+use flotilla_model::{Hold, NodeId, Realm, Volume};
 use flotilla_state::{protection, superseded};
 use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
 
 use super::Plan;
 use super::ingress::remote_address;
-use crate::protection::{Statuses, check_interval, consistency, copy_of, pause_groups};
+use crate::protection::{Statuses, check_interval, consistency, copy_of, has_keeper, pause_groups};
 use crate::view::{View, volumes};
 
 /// The jobs in progress by ID, each with its node.
@@ -35,6 +35,9 @@ impl Draft {
 pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
     let mut draft = Draft::default();
     add_volumes(view, &mut draft);
+    let unconfirmed = protection::volumes(view.cluster)
+        .filter(|it| matches!(it.protection.hold, Some(Hold::Unconfirmed { .. })));
+    let unconfirmed: BTreeSet<_> = unconfirmed.map(|it| it.spec.name.clone()).collect();
     for (id, (node, job)) in jobs {
         draft.on(*node).jobs.insert(id.clone(), job.clone());
         if let Some(Location::Directory { node: server, path }) = job.location()
@@ -43,6 +46,14 @@ pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
         {
             draft.on(server).served_directory = Some(path.clone());
             draft.links.insert([*node, server]);
+            // The job would give up while the other keeper starts.
+            let is_new = match statuses.get(node) {
+                Some(own) => !own.jobs.contains_key(id),
+                None => !has_keeper(view, *node),
+            };
+            if is_new && !statuses.contains_key(&server) {
+                draft.on(*node).jobs.remove(id);
+            }
         }
     }
     for node in view
@@ -51,7 +62,7 @@ pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
         .all_agents(Kind::Keeper)
         .map(|it| it.host.id)
     {
-        if statuses.get(&node).is_none_or(|it| !it.is_idle()) {
+        if !unconfirmed.is_empty() || statuses.get(&node).is_none_or(|it| !it.is_idle()) {
             draft.on(node);
         }
     }
@@ -61,8 +72,11 @@ pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
     }
     let complete = |(node, mut own): (NodeId, Configuration)| {
         (own.cluster, own.node) = (view.settings.cluster.to_string(), node.to_string());
+        own.unconfirmed.clone_from(&unconfirmed);
+        // A container that is started again might write to outdated data.
         own.boot = statuses
             .get(&node)
+            .filter(|_| unconfirmed.is_empty())
             .and_then(|it| it.unconfirmed_boot.clone());
         let superseded = superseded::superseded_volumes_on(view.cluster, node);
         own.superseded = superseded.map(str::to_owned).collect();
@@ -86,7 +100,7 @@ pub fn poll_interval(configuration: &Configuration) -> Option<Duration> {
         return Some(Duration::from_millis(150));
     }
     let has_leases = !(configuration.primaries.is_empty() && configuration.standbys.is_empty());
-    has_leases.then_some(Duration::from_secs(1))
+    (has_leases || !configuration.unconfirmed.is_empty()).then_some(Duration::from_secs(1))
 }
 
 fn add_volumes(view: &View<'_>, draft: &mut Draft) {
@@ -129,7 +143,10 @@ fn add_volumes(view: &View<'_>, draft: &mut Draft) {
             check_interval: check_interval(&options),
         };
         draft.on(node).primaries.insert(name.clone(), primary);
-        draft.on(standby.node).standbys.insert(name.clone(), copy);
+        // The standby may have been promoted, and must then not grant a lease.
+        if volume.protection.hold.is_none() {
+            draft.on(standby.node).standbys.insert(name.clone(), copy);
+        }
         draft.links.insert([node, standby.node]);
     }
 }
@@ -148,13 +165,21 @@ fn peer(view: &View<'_>, id: NodeId) -> Option<(String, Peer)> {
 fn is_obsolete(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &str) -> bool {
     let Some(volume) = view.cluster.volume(Realm::DEFAULT, name) else {
         // The record may be lost, and the volume may be on a node that is down.
-        let is_complete = view.cluster.nodes().all(|it| view.is_observable(it.id));
+        let has_listed = |id| {
+            view.is_observable(id)
+                && view
+                    .inventory
+                    .node(id)
+                    .is_some_and(|it| it.volumes.is_known)
+        };
+        let is_complete = view.cluster.nodes().all(|it| has_listed(it.id));
         return is_complete && volumes::volume_holders(view, name).is_empty();
     };
     let has_newer = |volume: &Volume| {
         copy_of(statuses, volume).is_some_and(|it| it.age.is_some() && it.is_verified)
     };
     match volume.protection.standby {
+        _ if volume.protection.hold.is_some() => false,
         Some(standby) => standby.node != node && has_newer(volume),
         None => volume.primary().is_some_and(|primary| {
             view.is_observable(primary) && (primary == node || !volume.is_replicated())

@@ -73,6 +73,7 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
             volume.options(),
             volume.spec.labels.clone().unwrap_or_default(),
         );
+        labels.extend(volume.protection.labels.clone());
         labels.extend(volume.protection.overrides.clone());
         let source = Source {
             consistency: options

@@ -4,21 +4,28 @@
 //! | --- | --- |
 //! | [`failover`] | when a standby copy may be promoted |
 //! | [`backups`] | when backups are due, and where they are restored |
+//! | [`whereabouts`] | where the data is after a node's removal or a restore of the managers |
+//! | [`labels`] | labels for a volume that exists |
+//! | [`names`] | the paths of data directories |
 //! | [`status`] | what operators see |
 
 pub mod backups;
 pub mod failover;
+pub mod labels;
+pub mod names;
 pub mod status;
 #[cfg(test)]
 mod tests;
+pub mod whereabouts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::Liveness;
-use flotilla_model::{NodeId, Realm, Volume};
+use flotilla_model::{ContainerId, NodeId, Realm, Volume};
 use flotilla_state::protection::{self, ProtectionStep};
+use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{
     CHECK_INTERVAL, Consistency, CopyStatus, PrimaryStatus, Status,
 };
@@ -39,6 +46,8 @@ pub type Statuses = BTreeMap<NodeId, Status>;
 pub enum Work {
     /// Commit [`next_step`] for a volume.
     Record(String),
+    /// End the hold on a volume, whose [`whereabouts`] are known.
+    Locate(String),
     /// Choose the missing standbys for a node's volumes.
     ChooseStandbys(NodeId),
     /// Check that a node's work still fits on its standbys, and that they have its images.
@@ -62,6 +71,10 @@ pub fn decide(
     let mut all: BTreeSet<_> = backups::due(view).into_iter().map(Work::BackUp).collect();
     for volume in protection::volumes(view.cluster) {
         let name = &volume.spec.name;
+        if let Some(found) = whereabouts::find(view, statuses, volume) {
+            all.extend(found.ok().map(|_| Work::Locate(name.clone())));
+            continue;
+        }
         if let Some(pairing) = volume.protection.installing {
             all.insert(Work::Install(name.clone(), pairing));
         }
@@ -147,6 +160,24 @@ pub fn missing_image(view: &View<'_>, volume: &Volume) -> Option<String> {
     })
 }
 
+/// Returns true if a keeper may stop a container for a copy, and start it again.
+pub fn is_stopped_for_copies(view: &View<'_>, id: ContainerId) -> bool {
+    view.inventory.get(&id).is_some_and(|container| {
+        let names = container.volumes.iter();
+        let mut volumes = names.filter_map(|name| view.cluster.volume(Realm::DEFAULT, name));
+        volumes.any(|it| it.options().pause.is_none()) && has_keeper(view, container.host.id)
+    })
+}
+
+/// Returns true if a node has a keeper's container.
+pub fn has_keeper(view: &View<'_>, node: NodeId) -> bool {
+    !view
+        .inventory
+        .switches
+        .agents(node, Kind::Keeper)
+        .is_empty()
+}
+
 /// Returns why a node cannot run a keeper.
 pub fn keeper_obstacle(view: &View<'_>, node: NodeId) -> Option<String> {
     let name = view.node_name(node);
@@ -186,8 +217,8 @@ pub(crate) fn pause_groups(
     view: &View<'_>,
     is_member: impl Fn(&Volume) -> bool,
 ) -> BTreeMap<String, BTreeSet<String>> {
-    let members =
-        protection::volumes(view.cluster).filter(|it| it.primary().is_some() && is_member(it));
+    let members = protection::volumes(view.cluster)
+        .filter(|it| it.primary().is_some() && it.protection.hold.is_none() && is_member(it));
     let names = members.map(|it| it.spec.name.clone());
     let mut groups: BTreeMap<_, _> = names.map(|it| (it.clone(), BTreeSet::from([it]))).collect();
     let node_of = |name: &String| view.cluster.volume(Realm::DEFAULT, name)?.primary();

@@ -5,7 +5,9 @@ use flotilla_model::Volume;
 use flotilla_model::admin_api::VolumeStatus;
 use flotilla_state::protection;
 
-use super::{Statuses, copy_of, failover, keeper_obstacle, missing_image, primary_status};
+use super::{
+    Statuses, copy_of, failover, keeper_obstacle, missing_image, primary_status, whereabouts,
+};
 use crate::view::View;
 
 /// Returns a volume's status. `failures` are the reasons why the leader's work on it has failed.
@@ -72,6 +74,9 @@ pub fn silent_keepers(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> 
 }
 
 fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String> {
+    if let Some(Err(why)) = whereabouts::find(view, statuses, volume) {
+        return vec![why];
+    }
     let options = match volume.checked_options() {
         Ok(options) => options,
         Err(why) => return Vec::from_iter(volume.is_protected().then_some(why)),
@@ -92,19 +97,8 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
             Some(_) => {}
         }
     }
-    if options.max_loss.is_some() && options.replica.is_none() {
-        all.push("automatic failover needs the option replica".to_owned());
-    }
-    if options
-        .max_loss
-        .zip(options.replica)
-        .is_some_and(|(limit, interval)| limit <= interval)
-    {
-        all.push(
-            "automatic failover needs a max-loss that is longer than the interval of the replica"
-                .to_owned(),
-        );
-    }
+    all.extend(options.conflicts().into_iter().map(str::to_owned));
+    all.extend(volume.protection.findings.problems.iter().cloned());
     all.extend(
         missing_image(view, volume)
             .map(|it| format!("its standby does not have the image {it} yet")),

@@ -12,7 +12,7 @@ use flotilla_model::{
 };
 use flotilla_state::{
     Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
-    service_networks, volume_moves,
+    service_networks, volume_holds, volume_moves,
 };
 
 use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
@@ -70,6 +70,7 @@ fn without_container(view: &View<'_>, placement: &Placement) -> Action {
 fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
     moves::waits_for_predecessor(view, placement)
         || volume_moves::open_volume_move_of(view.cluster, placement).is_some()
+        || volume_holds::check_all(view.cluster, &placement.volumes).is_err()
 }
 
 /// Reconciles an unrecorded container that could not be adopted while its name was taken.
@@ -509,6 +510,17 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
     // It is stopped before its node becomes ready.
     if view.is_leftover_task(container) {
         return Vec::new();
+    }
+    // The node with the volume's data decides which of two containers is current.
+    if volume_holds::check_all(view.cluster, container.volumes.iter()).is_err() {
+        return vec![Action::Requeue(PREDECESSOR_POLL_INTERVAL)];
+    }
+    if view.is_forgotten_task(container) {
+        let job = match container.state.is_up() {
+            true => Job::StopTask(id),
+            false => Job::RemoveOrphan(id),
+        };
+        return vec![Action::Run(container.host.id, job)];
     }
     let Some(holder) = view.cluster.placement_named(Realm::DEFAULT, &name) else {
         let adopted = adoption(view, container, request);

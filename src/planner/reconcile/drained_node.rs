@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use flotilla_model::inventory::RunState;
-use flotilla_model::{NodeId, OnNodeLoss};
+use flotilla_model::{NodeId, OnNodeLoss, Placement};
 use flotilla_state::{DeferredJob, MoveReason, deferred};
 
 use super::Action;
-use crate::view::{View, moves};
+use crate::view::{View, moves, services};
 
 /// Requeue interval for a node whose containers are waiting for their replacements.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -17,7 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut on_node = view.cluster.placements_on(node);
     let mut actions = Vec::new();
-    if view.cluster.is_drained(node) && on_node.any(|placement| placement.moves(OnNodeLoss::Move)) {
+    let drains_volumes = view.cluster.node(node).is_some_and(|it| it.drains_volumes);
+    let is_task_with_data = |it: &Placement| {
+        it.belongs_to_task()
+            && it.should_be_running()
+            && !it.is_of_global_service()
+            && services::is_pinned_to_node(view, it)
+    };
+    if view.cluster.is_drained(node)
+        && on_node.any(|it| it.moves(OnNodeLoss::Move) || (drains_volumes && is_task_with_data(it)))
+    {
         actions.push(Action::Evacuate(node, MoveReason::Planned));
     }
     let mut jobs = deferred::deferred_on(view.cluster, node);

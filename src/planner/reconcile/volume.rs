@@ -25,8 +25,8 @@ pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bo
             }
         );
         // Without its record, the standby copy could not be promoted.
-        let has_copy =
-            volume.protection.standby.is_some() || volume.protection.installing.is_some();
+        let own = &volume.protection;
+        let has_copy = own.standby.is_some() || own.installing.is_some() || own.hold.is_some();
         was_created && !has_copy && cluster.volume_users(volume.realm, name) == 0 && !has(name)
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));

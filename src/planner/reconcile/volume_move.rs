@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use flotilla_model::NodeId;
-use flotilla_state::{DeferredJob, deferred, protection, volume_moves};
+use flotilla_state::{DeferredJob, deferred, protection, volume_holds, volume_moves};
 
 use super::{Action, Job};
 use crate::view::View;
 
-/// Requeue interval while the destination has yet to put its copy in place.
+/// Requeue interval while the destination is not known to have the data.
 const INSTALLATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the actions for the volumes that leave a node, or have left it.
@@ -32,7 +32,9 @@ pub(super) fn is_kept(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool 
 }
 
 fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
-    if protection::is_installing(view.cluster, name) {
+    if protection::is_installing(view.cluster, name)
+        || volume_holds::check_all(view.cluster, [name]).is_err()
+    {
         return Some(INSTALLATION_POLL_INTERVAL);
     }
     let until = volume_moves::source_copy_kept_until(view.cluster, node, name)?;

@@ -13,7 +13,7 @@ use flotilla_model::inventory::{Ambiguous, Container, Found, Node};
 use flotilla_model::{
     LOCAL_DRIVER, NodeId, Placement, Realm, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
-use flotilla_state::{NewVolume, deferred, stray_volumes, superseded};
+use flotilla_state::{NewVolume, deferred, stray_volumes, superseded, volume_holds};
 
 use super::ports::host::{address, publishes};
 use super::{Pin, Unplaceable};
@@ -217,22 +217,30 @@ fn volume_pins(view: &View<'_>, wanted: &Create<'_>) -> Result<Vec<Pin>, Unplace
 }
 
 /// Excludes the nodes that have a superseded volume of this name, because their engines would mount it.
-fn not_superseded(view: &View<'_>, name: &str) -> Option<Pin> {
+fn not_superseded(view: &View<'_>, name: &str) -> Vec<Pin> {
     if !superseded::has_superseded_volumes(view.cluster) {
-        return None;
+        return Vec::new();
     }
-    let nodes = view.inventory.nodes_by_name().into_iter();
     let is_superseded =
-        |node: &&Arc<Node>| superseded::is_superseded_volume(view.cluster, node.info.id, name);
-    let (having, others): (Vec<_>, Vec<_>) = nodes.partition(is_superseded);
-    let node = &having.first()?.info.name;
-    Some(Pin {
-        nodes: others.iter().map(|node| node.info.id).collect(),
-        why: format!(
-            "volume {name}, of which it has a superseded one: `docker volume rm {node}/{name}` removes that, `docker \
-             volume create {node}/{name}` reuses it"
-        ),
-    })
+        |node: &Node| superseded::is_superseded_volume(view.cluster, node.info.id, name);
+    let pin = |node: &Arc<Node>| {
+        let reference = format!("{}/{name}", node.info.name);
+        let why = format!(
+            "volume {name}, of which it has a superseded one: `docker volume rm {reference}` removes that, `docker volume \
+             create {reference}` reuses it"
+        );
+        excluding(view, node.info.id, why)
+    };
+    holders(view, is_superseded).into_iter().map(pin).collect()
+}
+
+/// Returns a pin to all nodes but one, whose reason may therefore name that node.
+pub(super) fn excluding(view: &View<'_>, node: NodeId, why: String) -> Pin {
+    let nodes = view.inventory.nodes().map(|it| it.info.id);
+    Pin {
+        nodes: nodes.filter(|it| *it != node).collect(),
+        why,
+    }
 }
 
 /// Excludes the nodes that have not removed an earlier volume of this name yet, because their engines would mount
@@ -252,6 +260,8 @@ fn not_being_removed(view: &View<'_>, name: &str) -> Option<Pin> {
 
 fn volume_pin(view: &View<'_>, mounted: &Mounted<'_>) -> Result<Option<Pin>, Unplaceable> {
     let name = &mounted.name;
+    volume_holds::check(view.cluster, Realm::DEFAULT, name)
+        .map_err(|why| Unplaceable::Conflict(why.to_string()))?;
     let record = view.cluster.volume(Realm::DEFAULT, name);
     if let Some(bound) = record.and_then(|record| record.location.bound()) {
         return Ok(Some(Pin {

@@ -24,6 +24,23 @@ impl View<'_> {
         all.filter(|one| self.is_leftover_task(one)).collect()
     }
 
+    /// Returns true for a task that is newer than the backup from which the managers were restored. Its service has no
+    /// record of it, and would run another task beside it.
+    pub fn is_forgotten_task(&self, container: &Container) -> bool {
+        let is_unrecorded = |request| {
+            self.cluster.placement(request).is_none() && self.cluster.tombstone(request).is_none()
+        };
+        let service = || {
+            self.cluster
+                .service(container.label(labels::SERVICE_ID)?.parse().ok()?)
+        };
+        container.is_task()
+            && i128::from(container.created_nanos) < self.cluster.log_started_at().as_nanosecond()
+            && container.request.is_some_and(is_unrecorded)
+            && service().is_some()
+            && container.label(labels::TASK_NAME) == Some(container.name())
+    }
+
     /// Returns true for one of the [leftover tasks](Self::leftover_tasks). If it is superseded or its service is
     /// unknown, it counts only until it has stopped, and so is kept.
     pub fn is_leftover_task(&self, container: &Container) -> bool {

@@ -6,7 +6,7 @@ use api_compat::containers::create::{Create, Dependency, DependencyKind};
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::{Container, Found, RunState};
 use flotilla_model::{NodeId, Placement, PortOrigin, Realm};
-use flotilla_state::{connections, deferred, volume_moves};
+use flotilla_state::{connections, deferred, volume_holds, volume_moves};
 
 use super::View;
 use crate::view::{networks, services};
@@ -138,7 +138,7 @@ pub fn predecessor_node(view: &View<'_>, new: &Placement) -> Option<NodeId> {
     past.find_map(|id| view.cluster.node_to_remove_from(*id))
 }
 
-/// Returns true while the container's volumes are moving. An exclusive container also must not start while a
+/// Returns true while the container's volumes are moving or held. An exclusive container also must not start while a
 /// predecessor may be running, or while its node is confirmed lost and it could be rescheduled at any moment.
 pub fn must_not_start(view: &View<'_>, placement: &Placement) -> bool {
     let node = view.cluster.node(placement.node);
@@ -153,6 +153,17 @@ pub fn must_not_start(view: &View<'_>, placement: &Placement) -> bool {
     (is_off && (is_exclusive || is_exclusive_task()))
         || predecessor_node(view, placement).is_some()
         || volume_moves::open_volume_move_of(view.cluster, placement).is_some()
+        || volume_holds::check_all(view.cluster, &placement.volumes).is_err()
+        || shares_volume_with_forgotten_task(view, placement)
+}
+
+fn shares_volume_with_forgotten_task(view: &View<'_>, placement: &Placement) -> bool {
+    let volumes = placement
+        .volumes
+        .iter()
+        .filter(|_| placement.belongs_to_task());
+    let mut users = volumes.flat_map(|it| view.inventory.mounting(&placement.node, it));
+    users.any(|it| it.state.is_up() && view.is_forgotten_task(&it))
 }
 
 /// Returns the replacements that are waiting because this node may still run their predecessors.

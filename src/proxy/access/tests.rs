@@ -56,7 +56,7 @@ const OWN: [(&str, &str); 7] = [
     (
         "operator viewer",
         "GET /flotilla/dashboard/, GET nodes, GET nodes/x, GET decisions/x, GET rebalance, GET settings, GET volumes, \
-         GET volumes/x/move, GET volumes/x/snapshots, GET volume-jobs/x, GET alerts, GET disks, POST dashboard-links",
+         GET volumes/x/move, GET volumes/x/snapshots, GET repository/volumes, GET volume-jobs/x, GET alerts, GET disks, POST dashboard-links",
     ),
     (
         "operator",

@@ -28,6 +28,7 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
         O::VolumeMove(volume) => view("volume.move_status", volume),
         O::Protection(P::List) => view("volume.list", none),
         O::Protection(P::Snapshots(volume)) => view("volume.snapshots", volume),
+        O::Protection(P::BackedUpVolumes) => view("repository.volumes", none),
         O::Protection(P::Job(job)) => view("volume.job", job),
         O::Plan => Action::read("cluster.plan", Drain, none),
         O::Networks => Action::read("network.check", Drain, none),

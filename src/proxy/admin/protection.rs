@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
-use api_compat::volumes::create::check_local_name;
 use bytes::Bytes;
 use flotilla_model::Caller;
 use flotilla_model::admin_api::{BackupRequest, PromoteOptions, RestoreRequest};
-use flotilla_planner::files::stored::all_data;
 use flotilla_planner::protection::backups::Restore;
 use http::StatusCode;
 use serde::Serialize;
@@ -27,7 +25,11 @@ pub(super) async fn perform(
     caller: Caller,
 ) -> Outcome {
     let (protector, name) = (&proxy.manager.protector, |it: String| {
-        volume_name(proxy, it)
+        proxy
+            .manager
+            .protector
+            .volume_name(it)
+            .map_err(from_manager)
     });
     match operation {
         Protection::List => reply::ok_json(&protector.list(false)),
@@ -40,11 +42,16 @@ pub(super) async fn perform(
             let request: BackupRequest = optional(body)?;
             respond(protector.back_up(name(volume)?, request, &caller).await)
         }
-        Protection::Snapshots(volume) => respond(protector.snapshots(name(volume)?).await),
+        Protection::Snapshots(volume) => {
+            let volume = protector.backed_up_name(volume, true).await;
+            respond(protector.snapshots(volume.map_err(from_manager)?).await)
+        }
+        Protection::BackedUpVolumes => respond(protector.backed_up_volumes().await),
         Protection::Restore(volume) => {
             let request: RestoreRequest = optional(body)?;
+            let volume = protector.backed_up_name(volume, !request.overwrite).await;
             let restore = Restore {
-                volume: name(volume)?,
+                volume: volume.map_err(from_manager)?,
                 snapshot: request
                     .snapshot
                     .map(|it| it.trim().to_ascii_lowercase())
@@ -77,22 +84,6 @@ fn optional<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, ApiError> 
     match body.is_empty() {
         true => Ok(T::default()),
         false => read_json(body),
-    }
-}
-
-/// Resolves the client's path of a data directory to its volume.
-fn volume_name(proxy: &Proxy, reference: String) -> Result<String, ApiError> {
-    if !reference.starts_with('/') {
-        check_local_name(&reference).map_err(|error| ApiError::bad_parameter(error.message))?;
-        return Ok(reference);
-    }
-    let mut found = proxy.manager.view(all_data);
-    found.retain(|it| it.origin.source == reference);
-    match &*found {
-        [data] => Ok(data.volume.clone()),
-        _ => Err(ApiError::not_found(format!(
-            "{reference} is not the path of exactly one data directory: use a name from `flotilla files ls`"
-        ))),
     }
 }
 

@@ -64,6 +64,7 @@ pub(super) enum Protection {
     Restore(String),
     Promote(String),
     Job(String),
+    BackedUpVolumes,
     Repository,
     SetRepository,
     ForgetRepository,
@@ -115,6 +116,10 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             "POST" => Some(Operation::ChangeSettings),
             _ => None,
         };
+    }
+    if path == admin_api::REPOSITORY_VOLUMES {
+        return (method == Method::GET)
+            .then_some(Operation::Protection(Protection::BackedUpVolumes));
     }
     if path == admin_api::REPOSITORY {
         return Some(Operation::Protection(match method.as_str() {

@@ -178,7 +178,7 @@ impl User {
             0..2 => drop(self.client.create_network(network).await),
             2 => drop(self.client.remove_network(network).await),
             3..5 => {
-                // While a copy or a move has stopped it, its engine would accept a network that prevents its start.
+                // While a copy has stopped it, its engine would accept a network that prevents its start.
                 if let Some(id) = self.pick().await.filter(|id| !self.is_protected(id)) {
                     self.client.connect(network, &id).await;
                 }

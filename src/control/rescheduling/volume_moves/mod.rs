@@ -7,7 +7,7 @@
 //! | stop the containers | the same |
 //! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy restarts |
 //! | instead, if the new node is a volume's standby: send the last changes, and read the copy back | the same |
-//! | commit: volumes and containers are on the new node | the containers are recreated from their create specs |
+//! | commit: volumes and containers are on the new node | the containers are recreated from their create specs, and services replace their tasks |
 //! | the former node removes containers and volumes | the same |
 //!
 //! If a step fails, the move is aborted: the containers run again where they were, with the data that never left.
@@ -79,27 +79,6 @@ pub struct VolumeMoveInput {
     pub to: NodeId,
 }
 
-/// Fails if a service mounts one of the volumes. Tasks are replaced by their service and cannot move with a volume.
-fn check_no_service(
-    cluster: &Cluster,
-    from: NodeId,
-    volumes: &BTreeSet<String>,
-) -> Result<(), Error> {
-    let mut there = cluster
-        .placements_on(from)
-        .filter(|one| one.belongs_to_task());
-    let used = there.find_map(|one| {
-        let volume = one.volumes.iter().find(|name| volumes.contains(*name))?;
-        Some((volume, &one.name))
-    });
-    match used {
-        Some((volume, task)) => Err(Error::Conflict(format!(
-            "volume {volume} is mounted by task {task}: remove its service before the move, and create it again after it"
-        ))),
-        None => Ok(()),
-    }
-}
-
 impl Rescheduler {
     /// Determines which containers and other volumes would move with a volume.
     pub fn plan_volume_move<'a>(
@@ -111,9 +90,7 @@ impl Rescheduler {
             let departure = self
                 .core
                 .schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
-            let departure = departure?;
-            check_no_service(&self.core.cluster(), input.from, &departure.volumes)?;
-            Ok(departure)
+            Ok(departure?)
         })
     }
 
@@ -135,6 +112,15 @@ impl Rescheduler {
         Box::pin(async move {
             let departure = self.plan_volume_move(input).await?;
             self.prepare_volume_move(input, &departure, caller).await?;
+            let (cluster, mut protected) = (self.core.cluster(), departure.volumes);
+            protected.retain(|name| {
+                cluster
+                    .volume(Realm::DEFAULT, name)
+                    .is_some_and(|it| it.is_protected())
+            });
+            self.core
+                .settle_volumes(&*self.host_of(input.from)?, protected)
+                .await?;
             let plan = self.volume_plan(input).await;
             let id = RequestId::from_bytes(clock::random_bytes());
             let term = self.core.term();
@@ -142,7 +128,6 @@ impl Rescheduler {
                 let departure = self.core.schedule_on(&term, cluster, |scheduler, view| {
                     scheduler.volume_departure(view, &plan)
                 })?;
-                check_no_service(cluster, input.from, &departure.volumes)?;
                 let begin = VolumeMove {
                     id,
                     realm: Realm::DEFAULT,
@@ -221,7 +206,7 @@ impl Rescheduler {
         let there = cluster.placements_on(moving.from);
         let leaving = there
             .filter(|placement| volume_moves::open_volume_move_of(&cluster, placement).is_some());
-        for placement in leaving {
+        for placement in leaving.filter(|it| it.holds_resources || !it.belongs_to_task()) {
             self.transfer_image(placement, to).await?;
         }
         Ok(())
@@ -380,6 +365,14 @@ impl Rescheduler {
             self.copy_archives(&rest, [from, to], progress).await?;
         }
         to.reread(ListKind::Volumes).await;
+        // A start from before the move may still be in progress, so this precedes the last check.
+        let until_unchanged = self.until_unchanged(term, moving);
+        if tokio::time::timeout(CHANGE_TIMEOUT, until_unchanged)
+            .await
+            .is_err()
+        {
+            return Err("one of the containers is being changed".to_owned());
+        }
         if users::of(from, &moving.volumes).await? != *users {
             return Err(format!(
                 "a container that mounts them has run on {} meanwhile",
@@ -471,8 +464,12 @@ impl Rescheduler {
         let cluster = self.core.cluster();
         let placements = moving.running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
-        let stopping = placements.filter_map(|placement| Some(stop(from, placement.container?)));
-        join_all(stopping).await;
+        let ids = Vec::from_iter(placements.filter_map(|placement| placement.container));
+        join_all(ids.iter().map(|id| stop(from, *id))).await;
+        for id in ids {
+            let kept = self.core.keep_stopped(from, id).await;
+            kept.map_err(|error| error.to_string())?;
+        }
         let users = users::of(from, &moving.volumes).await?;
         match users::running(&users) {
             Some(name) => Err(format!("container {name} runs on with them")),
@@ -511,8 +508,6 @@ impl Rescheduler {
         moving: &VolumeMove,
         flushed: &BTreeSet<String>,
     ) -> Result<(), Error> {
-        let until_unchanged = self.until_unchanged(term, moving);
-        let _ = tokio::time::timeout(CHANGE_TIMEOUT, until_unchanged).await;
         let create_specs = self.specs_on(moving.from).await;
         let bodies = create_specs.iter();
         let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
@@ -610,6 +605,7 @@ impl Rescheduler {
         let placements = running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
         let here = placements.filter(|placement| placement.node == host.info.id);
+        let here = here.filter(|it| it.should_be_running() || !it.belongs_to_task());
         let mut left: Vec<_> = here.filter_map(|placement| placement.container).collect();
         for _ in 0..START_ROUNDS {
             let mut refused = Vec::new();

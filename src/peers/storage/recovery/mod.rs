@@ -17,7 +17,7 @@ use flotilla_model::encryption::Seal;
 use flotilla_model::keyring::Keyring;
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_runtime::clock;
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, volume_holds};
 use jiff::Timestamp;
 use raft_store::{DurableDisk, Machine as _, Seeding, Survivor};
 
@@ -71,6 +71,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
     } = open(file).and_then(read_state).map_err(unusable)?;
     let contents = Contents::of(&cluster);
     cluster.begin_log_at(clock::now());
+    volume_holds::hold_recovered(&mut cluster);
     let needed: BTreeSet<_> = cluster.blobs().map(|id| *id.as_bytes()).collect();
     let directory = DataDir::lock(data)?;
     directory.restore(id, &key, |disk| {
@@ -177,6 +178,7 @@ impl RecoveryPlan {
         let copy = back_up_log(data, now).map_err(failed)?;
         let (mut disk, mut survivor) = read_log(&self.directory)?;
         survivor.machine.begin_log_at(now);
+        volume_holds::hold_recovered(&mut survivor.machine);
         survivor.force_new_cluster(&mut disk).map_err(failed)?;
         Ok(copy)
     }

@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{RequestId, Task};
-use flotilla_state::{SAFE_MOVES, TaskStep};
+use flotilla_state::{SAFE_MOVES, TaskStep, volume_moves};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
 use crate::view::{ExitCause, TaskObservation, View, services};
+
+/// The polling interval for a task that waits for its volumes to move.
+const MOVE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A task's final state, error and exit code.
 type Outcome = (TaskState, Option<String>, Option<i32>);
@@ -33,6 +36,10 @@ pub(super) fn detect(
             && task.is_wanted()
         {
             next.step(TaskStep::Runs { task: task.id });
+        }
+        if is_stopped_for_move(view, seen) {
+            next.requeue_in(MOVE_POLL_INTERVAL);
+            continue;
         }
         let is_kept = seen.observation == TaskObservation::Lost
             && task.is_wanted()
@@ -61,6 +68,15 @@ pub(super) fn detect(
             }
         }
     }
+}
+
+/// Returns true if a volume move has stopped the task. If the move fails, the same container starts again, because a
+/// drained node would not take another task.
+fn is_stopped_for_move(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
+    let waits = |request| volume_moves::waits_for_volumes(view.cluster, request).is_some();
+    matches!(seen.observation, TaskObservation::Ended(_))
+        && seen.task.is_wanted()
+        && seen.task.request.is_some_and(waits)
 }
 
 /// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.

@@ -142,6 +142,7 @@ fn planned_workload(
         false => (ports, Vec::new()),
     };
     Workload {
+        is_task: false,
         shared_files: Vec::new(),
         name: name.to_owned(),
         request: Request { ports, ..request },

@@ -245,6 +245,7 @@ mod tests {
         let (name, words) = text.split_once(' ').unwrap_or((text, ""));
         let node = NodeId::from_bytes([1; 16]);
         let mut workload = Workload {
+            is_task: false,
             name: name.to_owned(),
             request: Request::default(),
             hints: Vec::new(),

@@ -165,14 +165,8 @@ impl Scheduler {
         let outcomes = self.outcomes(view, plan, Vec::new(), AddedByNode::new())?;
         let mut departures = Departures::default();
         for GroupOutcome { group, outcome } in outcomes {
-            // Services replace their tasks themselves.
-            let belongs_to_task = |one: &Workload| {
-                let placement = one
-                    .placement
-                    .and_then(|request| view.cluster.placement(request));
-                placement.is_some_and(|placement| placement.belongs_to_task())
-            };
-            if group.members.iter().any(belongs_to_task) {
+            // Services replace their tasks themselves, unless volumes have to move first.
+            if group.members.iter().any(|it| it.is_task) && group.volumes().is_empty() {
                 continue;
             }
             let members = group.members.iter();
@@ -294,7 +288,13 @@ impl Scheduler {
         let there = view.cluster.placements_on(node);
         let mut workloads: Vec<_> = there
             .filter(|placement| !placement.is_of_global_service())
-            .map(|placement| self.workload(view, placement, plan))
+            .map(|placement| {
+                let mut workload = self.workload(view, placement, plan);
+                if workload.is_task && plan.moves_volumes() {
+                    workload.prepare_task_for_move(view, placement);
+                }
+                workload
+            })
             .chain(planned)
             .collect();
         for workload in &mut workloads {

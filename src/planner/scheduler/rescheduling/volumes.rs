@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::admin_api::Stranded;
-use flotilla_model::{NodeId, Placement, Realm, RequestId};
+use flotilla_model::{NodeId, Owner, Placement, Realm, RequestId};
+use flotilla_state::VOLUME_RECOVERY;
 
 use super::{Departure, Group, Held, NodeLossPlan, Workload};
-use crate::scheduler::{Pin, Request, Scheduler, Unplaceable};
+use crate::scheduler::{Pin, Request, Scheduler, Unplaceable, pins};
 use crate::view::{View, volumes};
 
 /// How volumes are handled when containers leave a node.
@@ -37,7 +38,7 @@ pub struct VolumeDeparture {
     pub volumes: BTreeSet<String>,
     /// Their new node.
     pub to: NodeId,
-    /// The containers that move with the volumes.
+    /// The containers that move with the volumes. Tasks are replaced by their services instead.
     pub containers: Vec<Departure>,
     /// The containers that are running or will restart after the move, with their names.
     pub running: BTreeMap<RequestId, String>,
@@ -55,6 +56,10 @@ impl NodeLossPlan {
     /// Returns true for a user-requested volume move, which overrides the containers' policies.
     pub(super) fn is_requested(&self) -> bool {
         matches!(self.volumes, WithVolumes::Requested { .. })
+    }
+
+    pub(super) fn moves_volumes(&self) -> bool {
+        self.is_requested() || self.volumes == WithVolumes::Leave
     }
 
     pub(super) fn is_for_standbys(&self) -> bool {
@@ -84,10 +89,30 @@ impl NodeLossPlan {
 }
 
 impl Workload {
+    /// Adjusts a task for a move. Its service replaces it, so only its named volumes count.
+    pub(super) fn prepare_task_for_move(&mut self, view: &View<'_>, placement: &Placement) {
+        let is_bound = |name: &&String| {
+            let volume = view.cluster.volume(placement.realm, name);
+            volume.is_some_and(|it| it.location.bound().is_some())
+        };
+        self.volumes = placement.volumes.iter().filter(is_bound).cloned().collect();
+        let mut checks = self
+            .volumes
+            .iter()
+            .map(|it| volumes::check_volume_can_leave(view, placement.node, it));
+        self.stays = checks
+            .find_map(Result::err)
+            .map(|what| format!("{what} is on that node only"));
+        if !placement.holds_resources {
+            (self.request, self.affinities) = (Request::default(), Vec::new());
+            (self.lacks, self.is_running) = (None, false);
+        }
+    }
+
     /// Excludes the nodes that already have a volume with the same name as one of the workload's.
     pub(super) fn pin_volumes(&mut self, view: &View<'_>) {
         for volume in &self.volumes {
-            self.request.pins.extend(volume_conflict_pin(view, volume));
+            self.request.pins.extend(volume_conflict_pins(view, volume));
         }
     }
 }
@@ -128,13 +153,15 @@ impl Group {
             })
         };
         let members = self.members.iter();
+        let containers = members.clone().filter(|it| !it.is_task);
+        let members = members.filter(|it| !it.is_task || it.is_running);
         let running = self
             .running()
             .filter_map(|member| Some((member.placement?, member.name.clone())));
         VolumeDeparture {
             volumes: self.volumes(),
             to,
-            containers: members.clone().filter_map(departure).collect(),
+            containers: containers.filter_map(departure).collect(),
             running: running.collect(),
             names: members.map(|member| member.name.clone()).collect(),
         }
@@ -167,7 +194,7 @@ impl Scheduler {
             unused
                 .request
                 .pins
-                .extend(volume_conflict_pin(view, volume));
+                .extend(volume_conflict_pins(view, volume));
             unused
         });
         let staying = group.members.iter().find_map(|member| {
@@ -182,6 +209,7 @@ impl Scheduler {
             .map_err(|why| cannot(&why))?;
         let mut leaving = group.with_its_volumes(*to);
         leaving.volumes.insert(volume.clone());
+        check_tasks(view, plan.node, &leaving.volumes).map_err(|why| cannot(&why))?;
         Ok(leaving)
     }
 
@@ -205,28 +233,53 @@ impl Scheduler {
     }
 }
 
-/// Returns the nodes that have no volume of this name, if some have one.
-fn volume_conflict_pin(view: &View<'_>, name: &str) -> Option<Pin> {
+/// Fails if a task mounts one of the volumes, and cannot be replaced on another node.
+fn check_tasks(view: &View<'_>, node: NodeId, volumes: &BTreeSet<String>) -> Result<(), String> {
+    let users = view.cluster.placements_on(node);
+    for user in users.filter(|it| it.volumes.iter().any(|name| volumes.contains(name))) {
+        let Owner::Task { service, .. } = user.owner else {
+            continue;
+        };
+        let spec = view
+            .cluster
+            .service(service)
+            .and_then(|it| it.spec.read().ok());
+        let why = match spec {
+            _ if view.cluster.feature_level() < VOLUME_RECOVERY => "upgrade all managers first",
+            _ if !user.holds_resources => continue,
+            Some(spec) if spec.mode.is_job() => "wait until its job has finished",
+            _ if user.is_of_global_service() => {
+                "it belongs to a global service, so it cannot leave its node"
+            }
+            _ => continue,
+        };
+        return Err(format!("task {} would have to move too: {why}", user.name));
+    }
+    Ok(())
+}
+
+/// Excludes each other node that has a volume of this name.
+fn volume_conflict_pins(view: &View<'_>, name: &str) -> Vec<Pin> {
     let here = view.cluster.volume(Realm::DEFAULT, name);
     let here = here.and_then(|record| record.location.bound());
-    let nodes = view.inventory.nodes_by_name().into_iter();
-    let (having, others): (Vec<_>, Vec<_>) = nodes.partition(|node| {
-        let id = node.info.id;
-        Some(id) != here && volumes::has_any_volume(view, id, name)
-    });
-    let first = having.first()?.info.id;
-    let node = view.node_name(first);
-    let why = match volumes::is_volume_due(view, first, name) {
-        true => format!(
-            "volume {name}, of which it still has an earlier copy: that is removed within a minute or two, so try \
-             again then"
-        ),
-        false => format!(
-            "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` removes that"
-        ),
+    let nodes = view
+        .inventory
+        .nodes_by_name()
+        .into_iter()
+        .map(|it| it.info.id);
+    let having = nodes.filter(|it| Some(*it) != here && volumes::has_any_volume(view, *it, name));
+    let pin = |id| {
+        let node = view.node_name(id);
+        let why = match volumes::is_volume_due(view, id, name) {
+            true => format!(
+                "volume {name}, of which it still has an earlier copy: that is removed within a minute or two, so try \
+                 again then"
+            ),
+            false => format!(
+                "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` removes that"
+            ),
+        };
+        pins::excluding(view, id, why)
     };
-    Some(Pin {
-        nodes: others.iter().map(|node| node.info.id).collect(),
-        why,
-    })
+    having.map(pin).collect()
 }

@@ -37,6 +37,7 @@ pub(crate) struct Workload {
     pub(crate) id: Option<ContainerId>,
     /// Its placement, if it exists.
     pub(crate) placement: Option<RequestId>,
+    pub(crate) is_task: bool,
     pub(crate) is_running: bool,
     /// The container is running and expected to finish.
     pub(crate) is_job: bool,
@@ -207,6 +208,7 @@ impl Scheduler {
             affinities: spec.policies.affinities,
             id: placement.container,
             placement: Some(placement.request),
+            is_task: placement.belongs_to_task(),
             is_running,
             is_job: placement.holds_resources && !placement.if_lost.restarts && requested.is_none(),
             follows: match plan.is_requested() {

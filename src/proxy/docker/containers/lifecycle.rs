@@ -136,7 +136,8 @@ async fn stop(
                 .wait_until_observed(inventory, &host, &container)
                 .await;
         }
-        let recorded = containers.record_stop(&changing).await;
+        let kept = proxy.manager.core.keep_stopped(&host, container.id).await;
+        let recorded = containers.record_stop(&changing).await.and(kept);
         let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
         outcome = recorded.and(outcome);
     }

@@ -128,6 +128,10 @@ pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> 
         let is_of_cluster = placement().is_some();
         return Err(membership::disconnect_error(down(&host), is_of_cluster));
     }
+    // The engine would accept a missing network for a container that a move has stopped, and then refuse its start.
+    containers
+        .check_volumes_not_moving(&container)
+        .map_err(from_manager)?;
     let changing = containers.changing(&container).map_err(from_manager)?;
     let mut outcome = change(proxy, &request, &host, &container).await;
     if status_of(&outcome).is_success() {

@@ -137,6 +137,14 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
                 networks,
             ));
         }
+        let cluster = proxy.manager.cluster();
+        for mount in spec.iter().flat_map(|it| &it.task.container.mounts) {
+            warnings.extend(flotilla_planner::protection::labels::warnings(
+                &cluster,
+                &mount.source,
+                mount.labels(),
+            ));
+        }
         warnings.extend(
             spec.iter()
                 .flat_map(api_compat::extensions::label_warnings::of_service),

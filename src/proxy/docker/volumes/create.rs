@@ -9,10 +9,10 @@ use api_compat::volumes::create::VolumeCreate;
 use api_compat::volumes::labels as volume_labels;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind};
-use flotilla_model::{Caller, NodeId, VolumeSpec};
+use flotilla_model::{Caller, NodeId, Realm, Volume, VolumeSpec};
 use flotilla_planner::requests::volumes::new_volume::{NewVolume, check_supported, new_volume};
 use flotilla_runtime::clock;
-use flotilla_state::{Refusal, deferred, superseded};
+use flotilla_state::{Refusal, deferred, protection, superseded};
 use http::StatusCode;
 
 use super::show;
@@ -34,13 +34,37 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .only()
         .filter(|_| exchange.peer.caller.team.is_none());
     let only = only.filter(|_| {
-        !superseded::has_superseded_volumes(&cluster) && !deferred::has_deferred(&cluster)
+        // The engine would replace a protected volume that it has lost.
+        let is_at_risk = |it: &Arc<Volume>| {
+            it.primary().is_none_or(|node| {
+                proxy
+                    .fleet
+                    .host(&node)
+                    .is_none_or(|host| !host.volumes().has(&it.spec.name))
+            })
+        };
+        !superseded::has_superseded_volumes(&cluster)
+            && !deferred::has_deferred(&cluster)
+            && !protection::volumes(&cluster).any(is_at_risk)
     });
     let body = match &only {
         Some(_) => exchange.read_body().await?,
         None => exchange.read_json().await?,
     };
     let body = volume_labels::normalise_create(&body)?.map_or(body, Into::into);
+    if let Ok(VolumeCreate {
+        name,
+        labels: Some(labels),
+        ..
+    }) = VolumeCreate::parse(&body)
+        && cluster
+            .volume(Realm::DEFAULT, &name)
+            .is_some_and(|it| exchange.peer.caller.sees(it.team.as_ref()))
+    {
+        let given = labels.iter().map(|(label, value)| (&**label, &**value));
+        let applied = proxy.manager.volumes.apply_labels(&name, given.collect());
+        applied.await.map_err(from_manager)?;
+    }
     if let Some(host) = only {
         return create_on_single_node(proxy, &host, exchange, body).await;
     }

@@ -1,0 +1,89 @@
+//! Coordinates with a keeper that stops containers for a copy. It sees no other stop of them meanwhile, and its own stop
+//! looks like a crash.
+
+use std::collections::BTreeSet;
+
+use flotilla_engine::Host;
+use flotilla_model::ContainerId;
+use flotilla_planner::overlay::protocol::keeper::Job;
+use flotilla_planner::protection::{has_keeper, is_stopped_for_copies};
+use futures_util::future::BoxFuture;
+
+use crate::engine_calls::stop;
+use crate::leader::term::Term;
+use crate::{Core, Error};
+
+/// How often a container is stopped again, because the keeper started it before it got the job.
+const ATTEMPTS: usize = 3;
+
+impl Core {
+    /// Ensures that no copy starts a container that was just stopped. Waits for a copy in progress.
+    pub async fn keep_stopped(&self, host: &Host, id: ContainerId) -> Result<(), Error> {
+        match self.view(|view| is_stopped_for_copies(view, id)) {
+            true => self.stop_for_good(host, id).await,
+            false => Ok(()),
+        }
+    }
+
+    fn stop_for_good<'a>(
+        &'a self,
+        host: &'a Host,
+        id: ContainerId,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let term = self.term();
+            for _ in 0..ATTEMPTS {
+                let job = Job::KeepStopped(id.to_string());
+                self.run_on_keeper(&term, host.info.id, job).await?;
+                host.refresh(id).await;
+                if !self
+                    .fleet
+                    .inventory
+                    .get(&id)
+                    .is_some_and(|it| it.state.is_up())
+                {
+                    return Ok(());
+                }
+                stop(host, id).await;
+            }
+            Err(Error::Conflict("it keeps being started again".to_owned()))
+        })
+    }
+
+    /// Waits for a copy that may have stopped a container. Its keeper then starts the container again.
+    pub(crate) async fn until_copied(&self, term: &Term, host: &Host, id: ContainerId) {
+        if self.view(|view| is_stopped_for_copies(view, id)) {
+            let job = Job::Settle(BTreeSet::new());
+            // A broken keeper must not keep a container from restarting.
+            self.log_failure(self.run_on_keeper(term, host.info.id, job).await);
+        }
+    }
+
+    /// Prepares a move of protected volumes. Afterwards the inventory shows which of their containers should run. Fails
+    /// if a volume's directory was replaced, because the move would make the replacement its only data.
+    pub(crate) async fn settle_volumes(
+        &self,
+        host: &Host,
+        volumes: BTreeSet<String>,
+    ) -> Result<(), Error> {
+        let node = host.info.id;
+        if volumes.is_empty() || !self.view(|view| has_keeper(view, node)) {
+            return Ok(());
+        }
+        self.run_on_keeper(&self.term(), node, Job::Settle(volumes.clone()))
+            .await?;
+        let users: BTreeSet<_> = self.view(|view| {
+            let users = volumes
+                .iter()
+                .flat_map(|it| view.inventory.mounting(&node, it));
+            users
+                .map(|it| it.id)
+                .filter(|it| is_stopped_for_copies(view, *it))
+                .collect()
+        });
+        for id in users {
+            host.refresh(id).await;
+        }
+        Ok(())
+    }
+}

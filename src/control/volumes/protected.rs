@@ -1,0 +1,74 @@
+//! Checks and updates protected volumes before a container is created with them.
+
+use api_compat::containers::create::Create;
+use flotilla_engine::Host;
+use flotilla_model::{Realm, RequestId};
+use flotilla_planner::protection::labels;
+use flotilla_state::{Command, Refusal};
+use http::StatusCode;
+
+use super::Volumes;
+use super::operations::LIST_TIMEOUT;
+use crate::Error;
+
+impl Volumes {
+    /// Gives a volume that exists the protection labels among `given`.
+    pub async fn apply_labels(&self, name: &str, given: Vec<(&str, &str)>) -> Result<(), Error> {
+        let Some(step) = labels::step(&self.core.cluster(), name, given) else {
+            return Ok(());
+        };
+        let name = name.to_owned();
+        let command = Command::ProtectVolume { name, step };
+        Box::pin(self.core.commit(command)).await.map(drop)
+    }
+
+    /// Applies the labels of a container's mounts. Those of a rescheduled container may be outdated.
+    pub(crate) async fn apply_mount_labels(
+        &self,
+        wanted: &Create<'_>,
+        request: RequestId,
+    ) -> Result<(), Error> {
+        for mounted in wanted.volumes.iter().filter(|it| !it.labels.is_empty()) {
+            if self
+                .core
+                .cluster()
+                .placement(request)
+                .is_some_and(|it| !it.is_rescheduled())
+            {
+                let given = mounted
+                    .labels
+                    .iter()
+                    .map(|(label, value)| (&**label, &**value));
+                self.apply_labels(&mounted.name, given.collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a node has lost a protected volume. Its engine would create an empty one.
+    pub(super) async fn check_not_lost(&self, name: &str, host: &Host) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let volume = cluster.volume(Realm::DEFAULT, name);
+        let is_expected =
+            volume.is_some_and(|it| it.is_protected() && it.primary() == Some(host.info.id));
+        if !is_expected || host.volumes().has(name) {
+            return Ok(());
+        }
+        let (node, volume) = (host.info.name.to_string(), name.to_owned());
+        let has_standby = flotilla_state::protection::standby_of(&cluster, name).is_some();
+        match host
+            .within(LIST_TIMEOUT, host.inspect_volume(&volume))
+            .await?
+            .status
+        {
+            StatusCode::OK => Ok(()),
+            StatusCode::NOT_FOUND if has_standby => Err(Error::Conflict(format!(
+                "node {node} no longer has volume {name}: `flotilla volume promote {name}` continues on its standby copy"
+            ))),
+            StatusCode::NOT_FOUND => Err(Error::Refused(Refusal::VolumeLost { volume, node })),
+            status => Err(Error::Conflict(format!(
+                "node {node} cannot inspect volume {name}: {status}"
+            ))),
+        }
+    }
+}

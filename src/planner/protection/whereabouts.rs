@@ -1,0 +1,196 @@
+//! Decides where the data of a [held](Hold) volume is.
+//!
+//! A keeper remembers the pairing of the last copy that it has installed, and pairings grow with time. So the node with
+//! the highest one has the newest data.
+//!
+//! **Invariant**: nothing is decided while a node that may have newer data is silent, unless it is confirmed to be off.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::{Hold, NodeId, Volume};
+use flotilla_state::superseded::is_superseded_volume;
+use flotilla_state::volume_holds::{self, Whereabouts};
+use flotilla_switch_protocol::keeper::CopyStatus;
+
+use super::{Statuses, has_keeper};
+use crate::view::{View, volumes};
+
+/// Returns where a volume's data is, or why that is not known. `None` if the volume is not held.
+pub fn find(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Option<Result<Whereabouts, String>> {
+    let name = &volume.spec.name;
+    Some(match volume.protection.hold.as_ref()? {
+        Hold::Lost { node } => {
+            let mut holders = volumes::volume_holders(view, name).into_iter();
+            match holders.find(|it| it.info.name.as_str() == node && view.is_observable(it.info.id))
+            {
+                Some(back) => Ok(on(back.info.id)),
+                None => Err(volume_holds::check(view.cluster, volume.realm, name)
+                    .err()?
+                    .to_string()),
+            }
+        }
+        Hold::Unconfirmed { since } => {
+            let survey = Survey {
+                view,
+                statuses,
+                volume,
+                since: *since,
+            };
+            let waits = |why| {
+                format!(
+                    "the managers were restored, and it may have moved since their backup: {why}"
+                )
+            };
+            survey.whereabouts().map_err(waits)
+        }
+    })
+}
+
+const fn on(node: NodeId) -> Whereabouts {
+    Whereabouts {
+        node,
+        installed: None,
+        copy: None,
+        outdated: BTreeSet::new(),
+    }
+}
+
+/// What the nodes report about an unconfirmed volume.
+struct Survey<'a> {
+    view: &'a View<'a>,
+    statuses: &'a Statuses,
+    volume: &'a Volume,
+    /// See [`Hold::Unconfirmed`].
+    since: u64,
+}
+
+impl Survey<'_> {
+    fn whereabouts(&self) -> Result<Whereabouts, String> {
+        let (view, name) = (self.view, &self.volume.spec.name);
+        let listing = self.listing()?;
+        let mut node = self.newest(&listing)?;
+        let installed = self.installed(node);
+        let copies = self
+            .statuses
+            .iter()
+            .filter_map(|(node, it)| Some((*node, it.copies.get(name)?)));
+        let copy = copies
+            .filter(|(_, it)| {
+                it.age.is_some() && it.pairing >= self.since && Some(it.pairing) > installed
+            })
+            .max_by_key(|(_, it)| it.pairing);
+        if let Some((standby, _)) =
+            copy.filter(|(standby, copy)| !self.is_copy_of(node, *standby, copy))
+        {
+            node = self.absent_primary().ok_or_else(|| {
+                let [standby, node] = [standby, node].map(|it| view.node_name(it));
+                format!(
+                    "node {standby} has a newer copy from a node that is not in the cluster. Add that node, or continue with \
+                     the older data: `docker volume create {node}/{name}`"
+                )
+            })?;
+        }
+        let is_outdated = |it: &NodeId| *it != node && !volumes::is_volume_due(view, *it, name);
+        Ok(Whereabouts {
+            node,
+            installed: self.installed(node),
+            copy: copy
+                .map(|(standby, it)| (standby, it.pairing))
+                .filter(|it| it.0 != node),
+            outdated: listing.into_iter().filter(is_outdated).collect(),
+        })
+    }
+
+    /// Returns the nodes that list a volume of this name. Fails unless all have reported.
+    fn listing(&self) -> Result<Vec<NodeId>, String> {
+        let (view, name) = (self.view, &self.volume.spec.name);
+        let mut listing = Vec::new();
+        for node in view.cluster.nodes().filter(|it| !it.confirmed_lost) {
+            let (id, node) = (node.id, &node.name);
+            let seen = view.inventory.node(id);
+            let Some(seen) = seen.filter(|it| view.is_observable(id) && it.volumes.is_known) else {
+                return Err(format!(
+                    "node {node} has not reported yet. If it is off, run `flotilla node confirm-lost {node}`"
+                ));
+            };
+            let has_reported = self
+                .statuses
+                .get(&id)
+                .is_some_and(|it| it.installed.contains_key(name));
+            if !has_reported && has_keeper(view, id) {
+                return Err(format!("the keeper on node {node} has not reported yet"));
+            }
+            listing.extend(seen.volumes.has(name).then_some(id));
+        }
+        Ok(listing)
+    }
+
+    /// Returns the node whose volume has the newest data.
+    fn newest(&self, listing: &[NodeId]) -> Result<NodeId, String> {
+        let (view, name) = (self.view, &self.volume.spec.name);
+        let recorded = self.volume.location.bound();
+        let promoted = listing
+            .iter()
+            .copied()
+            .filter(|it| self.installed(*it).is_some());
+        let promoted = promoted.max_by_key(|it| self.installed(*it));
+        let is_observable = recorded.is_some_and(|it| view.is_observable(it));
+        let is_gone = is_observable
+            && self
+                .volume
+                .primary()
+                .is_some_and(|it| !listing.contains(&it));
+        // A move to a node other than the standby leaves no trace in a keeper.
+        let may_be_newer = |node: &NodeId| {
+            Some(*node) != recorded
+                && self.installed(*node).is_none()
+                && !is_superseded_volume(view.cluster, *node, name)
+                && (is_gone || !volumes::is_volume_due(view, *node, name))
+        };
+        let known = promoted.or(recorded.filter(|it| listing.contains(it)));
+        let others = listing.iter().copied().filter(may_be_newer);
+        match &*Vec::from_iter(known.into_iter().chain(others)) {
+            [] => recorded.ok_or_else(|| "it is on no node".to_owned()),
+            [node] => Ok(*node),
+            several => {
+                let nodes = Vec::from_iter(several.iter().map(|it| view.node_name(*it)));
+                Err(format!(
+                    "it exists on {}. Compare the data, and remove what is outdated with `docker volume rm NODE/{name}`",
+                    nodes.join(" and ")
+                ))
+            }
+        }
+    }
+
+    /// Returns the pairing of a copy that a node has installed, if the record does not show that.
+    fn installed(&self, node: NodeId) -> Option<u64> {
+        let pairing = *self
+            .statuses
+            .get(&node)?
+            .installed
+            .get(&self.volume.spec.name)?;
+        pairing.filter(|it| *it >= self.since)
+    }
+
+    /// Returns false if a standby's copy cannot have come from this node.
+    fn is_copy_of(&self, node: NodeId, standby: NodeId, copy: &CopyStatus) -> bool {
+        let own = &self.volume.protection;
+        let is_unchanged = self.volume.primary() == Some(node) && self.installed(node).is_none();
+        let is_foreign =
+            own.identity.is_some() && copy.identity.is_some() && copy.identity != own.identity;
+        own.installing == Some(copy.pairing)
+            || !self.view.is_observable(node)
+            || (standby != node && !(is_unchanged && is_foreign))
+    }
+
+    /// Returns a node that is off, and on which the volume may have continued. Its copy can then be promoted.
+    fn absent_primary(&self) -> Option<NodeId> {
+        let standby = self.volume.protection.standby.map(|it| it.node);
+        let off = self.view.cluster.nodes().filter(|it| it.confirmed_lost);
+        off.map(|it| it.id).max_by_key(|it| Some(*it) == standby)
+    }
+}
