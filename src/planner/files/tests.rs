@@ -7,13 +7,17 @@ use flotilla_model::files::SourceKind::{
 use flotilla_model::files::{
     Bind, Content, Description, Entry, Hasher, Layout, Manifest, Origin, Project, Source, Storage,
 };
-use flotilla_model::{ClusterId, MissingBind, NodeId};
+use flotilla_model::{ClusterId, MissingBind, NodeId, Placement, Resources};
+use flotilla_state::Command;
+use flotilla_state::uploads::UploadStep;
+use jiff::Timestamp;
 use serde_json::json;
 
 use super::placement::{data_pin, project_paths};
 use super::seeding::{Seed, Update};
 use super::sources::{Facts, Survey};
-use super::stored::Data;
+use super::stored::{Data, Item, may_need};
+use crate::view::testing::{self, World};
 
 /// A create in the project directory `/home/p`.
 #[derive(Default)]
@@ -301,4 +305,32 @@ fn a_directory_is_not_cleared_under_a_running_container() {
             seed
         }
     );
+}
+
+#[test]
+fn an_unreadable_create_spec_protects_only_what_its_container_could_mount() {
+    let mut world = World::swarm(&[Resources::ZERO; 2]);
+    let request = world.reserves(1, "web", &[], &[]).request;
+    let (id, source, totals) = (Hasher::of("files"), String::new(), Default::default());
+    let step = UploadStep::Begin { source, totals };
+    world.apply(Command::StepUpload { upload: id, step });
+    let placement = world.cluster.placement(request).unwrap();
+    let older = Placement {
+        at: Timestamp::MIN,
+        ..Placement::clone(placement)
+    };
+    let copy = |number| Item::Copy(testing::node(number), String::new());
+    let rows = [
+        (&older, copy(1), true),
+        (&older, copy(2), false),
+        (&older, Item::Upload(id), false),
+        (placement, Item::Upload(id), true),
+    ];
+    for (placement, item, expected) in rows {
+        assert_eq!(
+            world.view(|view| may_need(view, placement, &item)),
+            expected,
+            "{item:?}"
+        );
+    }
 }

@@ -1,5 +1,7 @@
 //! When copies are promoted and deleted, and when backups are due.
 
+mod recovery;
+
 use std::time::Duration;
 
 use flotilla_model::admin_api::Disk;
@@ -460,4 +462,50 @@ fn an_interval_begins_with_the_last_backup() {
     let found =
         [None, Some(at(0)), Some(at(1))].map(|last| backups::has_passed(at(3600), last, hour));
     assert_eq!(found, [true, true, false]);
+}
+
+#[test]
+fn a_silent_keeper_is_a_problem() {
+    let world = world("wait");
+    let statuses = report(&world, |_| {});
+    let problems = world.view(|view| status::silent_keepers(view, &statuses, volume(&world)));
+    assert_eq!(problems, ["the keeper on node host1 does not respond"]);
+}
+
+#[test]
+fn later_labels_apply_unless_they_are_invalid_or_overridden() {
+    let mut world = world("auto");
+    let overrides = [("com.flotilla.backup".to_owned(), "1d".to_owned())].into();
+    let step = ProtectionStep::SetOverrides {
+        overrides,
+        changes_fencing: false,
+    };
+    let name = || "data".to_owned();
+    world.apply(Command::ProtectVolume { name: name(), step });
+    let rows = [
+        ("replica", "10s", "10s", ""),
+        ("replica", "5s", "5s", ""),
+        ("replica", "often", "5s", "expected an interval"),
+        ("replica", "1h", "1h", "max-loss that is longer"),
+        ("replica", "10s", "10s", ""),
+        ("backup", "1h", "1d", "protect data --backup ''"),
+    ];
+    for (label, value, effective, warning) in rows {
+        let label = format!("com.flotilla.{label}");
+        let given = [(label.clone(), value.to_owned())].into();
+        let warnings = labels::warnings(&world.cluster, "data", &given).concat();
+        assert!(
+            warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
+            "{warnings}"
+        );
+        if let Some(step) = labels::step(&world.cluster, "data", [(&*label, value)]) {
+            world.apply(Command::ProtectVolume { name: name(), step });
+        }
+        assert_eq!(volume(&world).option(&label), Some(effective));
+        assert_eq!(
+            labels::step(&world.cluster, "data", [(&*label, value)]),
+            None
+        );
+        assert_eq!(volume(&world).option("com.flotilla.failover"), Some("auto"));
+    }
 }
