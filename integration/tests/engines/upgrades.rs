@@ -8,6 +8,7 @@ use integration::flotilla::Flotilla;
 use integration::harness::{Suite, case};
 use integration::lab::{Lab, Spec};
 use integration::managers::{Managers, SETTLE_TIMEOUT};
+use integration::protection::{TIMEOUT, status, wait_for, wait_for_copy};
 use integration::{releases, wait};
 
 const MANAGERS: usize = 3;
@@ -27,6 +28,7 @@ pub(crate) fn suite() -> Suite {
         case("managers_of_0_3_0_are_replaced_one_by_one", |lab| {
             rolling(lab, releases::V0_3_0)
         }),
+        case("copies_and_backups_of_0_3_0_are_verified", protected_volume),
     ];
     Suite::new("upgrades", Spec::hosts(MANAGERS), cases)
 }
@@ -86,6 +88,63 @@ fn from_format_1(lab: &Lab) -> Result<()> {
     cluster.ok("rm -f db drained movable")?;
     cluster.ok("volume rm data")?;
     cluster.ok("network rm front").map(drop)
+}
+
+/// The keepers are replaced beside a writer. The standby copy has a damaged block that the old release did not notice.
+fn protected_volume(lab: &Lab) -> Result<()> {
+    let engines = lab.endpoints();
+    let mut manager = Flotilla::prepared(&engines, &[])?;
+    manager.use_program(Some(releases::program(releases::V0_3_0)?));
+    manager.start_again()?;
+    let mut cluster = Cluster::behind(manager, engines.len())?;
+    let (endpoint, password) = (
+        cluster.manager.unix(),
+        cluster.manager.data().with_file_name("password"),
+    );
+    std::fs::write(&password, "secret")?;
+    let line = format!(
+        "volume repository host3:/srv/backups --password-file {}",
+        password.display()
+    );
+    cluster.flotilla(&line)?.ok()?;
+    cluster.ok("volume create --label com.flotilla.replica=2s --label com.flotilla.failover=auto host1/data")?;
+    cluster.ok(&format!(
+        "run -d --name db --restart always -v data:/v {SLEEP}"
+    ))?;
+    let sum = cluster.ok("exec db sh -c 'seq 100000 >/v/file; md5sum /v/file'")?;
+    let standby = wait_for_copy(&endpoint, "data")?
+        .standby
+        .unwrap_or_default();
+    cluster.flotilla("volume backup data")?.ok()?;
+    let verified = status(&endpoint, "data")?.last_verified;
+    let inspect = "inspect -f '{{.Id}} {{.State.StartedAt}}' db";
+    let before = cluster.ok(inspect)?;
+
+    cluster.manager.kill()?;
+    let (standby, copy) = (
+        lab.host_named(&standby)?,
+        "/var/lib/docker/volumes/flotilla-keeper-*/_data/copies/data/tree/file",
+    );
+    standby.shell(&format!("echo damage | dd of=$(echo {copy}) conv=notrunc"))?;
+    cluster.manager.use_program(None);
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(engines.len())?;
+    wait::until_true("the repair", TIMEOUT, || {
+        Ok(standby.shell(&format!("md5sum {copy}"))?.get(..32) == sum.get(..32))
+    })?;
+    wait_for_copy(&endpoint, "data")?;
+    cluster.assert_output(inspect, &before)?;
+
+    cluster
+        .flotilla("volume restore data --to restored")?
+        .ok()?;
+    cluster.assert_output("run --rm -v restored:/v busybox md5sum /v/file", &sum)?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    wait_for(&endpoint, "data", "a new trial restore", |it| {
+        it.last_verified > verified
+    })?;
+    lab.host(0).power_off()?;
+    cluster.wait_for_output("exec db md5sum /v/file", &sum, TIMEOUT)
 }
 
 /// Three managers are upgraded one by one. The cluster works at each stage, whichever version leads, and no container restarts.

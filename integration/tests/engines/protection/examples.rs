@@ -15,7 +15,7 @@ use integration::wait;
 
 use crate::protection::contains;
 
-const MANUAL: &str = include_str!("../../../../docs/backups.md");
+pub(super) const MANUAL: &str = include_str!("../../../../docs/backups.md");
 
 pub(crate) fn postgresql(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
@@ -106,7 +106,7 @@ pub(crate) fn ci_server(lab: &Lab) -> Result<()> {
 }
 
 /// Deploys the stack file that follows a heading of the manual.
-fn deploy(docker: &Docker, server: &S3, heading: &str, stack: &str) -> Result<()> {
+pub(super) fn deploy(docker: &Docker, server: &S3, heading: &str, stack: &str) -> Result<()> {
     let block = || {
         MANUAL
             .split_once(heading)?
@@ -136,7 +136,7 @@ fn deploy(docker: &Docker, server: &S3, heading: &str, stack: &str) -> Result<()
 }
 
 /// Runs a command in the container with this name, as soon as it accepts it.
-fn in_task(docker: &Docker, name: &str, command: &[&str]) -> Result<String> {
+pub(super) fn in_task(docker: &Docker, name: &str, command: &[&str]) -> Result<String> {
     wait::until(&format!("{name} to run {command:?}"), TIMEOUT, || {
         let id = docker
             .run(&["ps", "-q", "-f", &format!("name={name}")])?

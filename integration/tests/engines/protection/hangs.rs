@@ -97,3 +97,36 @@ pub(crate) fn direct_write(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     ensure!(in_volume(cluster, "copy", "md5sum <table")? == expected);
     host.power_off()
 }
+
+/// The writer takes five seconds to stop for a copy, and a user stops it meanwhile.
+pub(crate) fn users_stop(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let script = "trap \"touch /v/stopping\" TERM; while sleep 0.01; do echo x >>/v/file; done";
+    cluster.ok("volume create host1/data")?;
+    cluster.ok(&format!(
+        "run -d --name writer --stop-timeout 5 -v data:/v busybox sh -c '{script}'"
+    ))?;
+    cluster
+        .flotilla("volume protect data --replica 2s --consistency stop")?
+        .ok()?;
+    wait::until("the keeper's stop", TIMEOUT, || {
+        host.shell("rm /var/lib/docker/volumes/data/_data/stopping")
+            .map(Some)
+    })?;
+    cluster.ok("stop writer")?;
+    let state = || {
+        host.docker(&[
+            "inspect",
+            "-f",
+            "{{.State.Status}} {{.State.StartedAt}}",
+            "writer",
+        ])
+    };
+    let stopped = state()?;
+    wait_for_copy(&manager, "data")?;
+    ensure!(
+        stopped.starts_with("exited") && state()? == stopped,
+        "{stopped}"
+    );
+    Ok(())
+}

@@ -4,7 +4,9 @@ mod backups;
 mod damage;
 mod examples;
 mod hangs;
+mod recovery;
 mod replicas;
+mod services;
 
 use std::path::PathBuf;
 
@@ -61,6 +63,19 @@ pub(crate) fn suite() -> Suite {
         cluster_case("a_hung_keeper_is_replaced", hangs::keeper),
         cluster_case("a_hanging_hook_stops_no_other_backup", hangs::hook),
         cluster_case("a_direct_write_in_flight_is_backed_up", hangs::direct_write),
+        cluster_case("a_database_service_moves_without_loss", services::moves),
+        cluster_case("labels_protect_a_deployed_stack", services::labels),
+        cluster_case("lost_data_waits_for_its_restore", recovery::removed_node),
+        cluster_case("a_wiped_host_starts_nothing_empty", recovery::wiped_volume),
+        cluster_case(
+            "restored_managers_find_the_newest_data",
+            recovery::old_backup,
+        ),
+        cluster_case(
+            "the_manual_recovers_from_a_total_loss",
+            recovery::total_loss,
+        ),
+        cluster_case("a_stop_during_a_copy_lasts", hangs::users_stop),
         cluster_case("files_are_cloned_on_xfs", replicas::reflinks),
         case("owners_follow_user_namespaces", |_| {
             replicas::user_namespaces()

@@ -1,0 +1,214 @@
+//! Recovery after the loss of nodes and managers.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
+use integration::compose::Project;
+use integration::flotilla::Flotilla;
+use integration::lab::Lab;
+use integration::protection::{TIMEOUT, postgres_image, status, wait_for, wait_for_copy};
+use integration::s3::S3;
+use integration::wait;
+
+use super::examples::{MANUAL, deploy, in_task};
+use super::{contains, in_volume, use_directory};
+
+const PROJECT: &str = "services: {app: {image: busybox, command: [sleep, '1000'], stop_signal: KILL, restart: always, \
+                       volumes: ['./data:/v']}}";
+/// A service's options and command. It counts its starts in its volume.
+const COUNTER: &str = "--detach --no-resolve-image --stop-signal KILL --restart-delay 1s --mount src=data,dst=/v busybox \
+                       sh -c 'echo start >>/v/starts; sleep 1000'";
+
+/// A service and a project wait for the data of a removed node, which another checkout restores.
+pub(crate) fn removed_node(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    use_directory(cluster, "host3:/srv/backups")?;
+    cluster.ok("swarm init")?;
+    for node in ["host2", "host3"] {
+        cluster.ok(&format!("node update --availability pause {node}"))?;
+    }
+    cluster.ok(&format!("service create --name db {COUNTER}"))?;
+    let project = Project::new(cluster, "shop", PROJECT)?;
+    project.ok("up -d")?;
+    project.ok("exec app sh -c 'echo order >/v/file'")?;
+    in_task(cluster.docker(), "db", &["cat", "/v/starts"])?;
+    for volume in ["data", "shop:./data"] {
+        cluster.flotilla(&format!("volume backup {volume}"))?.ok()?;
+    }
+    cluster.ok("node update --availability active host2")?;
+    lab.host(0).power_off()?;
+    cluster.flotilla("node rm --force host1")?.ok()?;
+
+    wait_for_task_error(cluster, "`flotilla volume restore data`")?;
+    let checkout = Project::new(cluster, "shop", PROJECT)?;
+    contains(
+        &checkout.run("up -d")?.error_text()?,
+        "flotilla volume restore",
+    )?;
+    contains(&cluster.flotilla("volume snapshots")?.ok()?, "shop:./data")?;
+    for volume in [Path::new("data"), &checkout.dir().join("data")] {
+        cluster
+            .flotilla(&format!("volume restore {}", volume.display()))?
+            .ok()?;
+    }
+    checkout.ok("up -d")?;
+    ensure!(checkout.ok("exec app cat /v/file")? == "order");
+    wait_for_starts(cluster, 2)
+}
+
+/// A volume that has disappeared from its engine is not replaced, until a user asks for that.
+pub(crate) fn wiped_volume(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    use_directory(cluster, "host3:/srv/backups")?;
+    cluster.ok("swarm init")?;
+    cluster.ok("volume create host1/data")?;
+    cluster.ok(&format!("service create --name db {COUNTER}"))?;
+    wait_for_starts(cluster, 1)?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    // The host is installed again while the manager is away.
+    cluster.manager.kill()?;
+    let host = lab.host(0);
+    host.docker(&["rm", "-f", &host.docker(&["ps", "-qf", "name=db"])?])?;
+    host.docker(&["volume", "rm", "data"])?;
+    cluster.manager.start_again()?;
+    wait_for(&cluster.manager.unix(), "data", "the loss", |it| {
+        it.problems.concat().contains("is gone")
+    })?;
+    cluster.ok("volume create data")?;
+    wait_for_task_error(cluster, "`docker volume rm data`")?;
+    cluster.ok("volume rm data")?;
+    wait_for_starts(cluster, 1)
+}
+
+/// The managers' backup is older than a failover.
+pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (directory, manager) = (tempfile::tempdir()?, cluster.manager.unix());
+    let backup = directory.path().join("backup");
+    cluster.ok("swarm init")?;
+    for volume in ["data", "plain"] {
+        cluster.ok(&format!(
+            "volume create --label com.flotilla.replica=1s host1/{volume}"
+        ))?;
+    }
+    cluster.ok(&format!("service create --name db {COUNTER}"))?;
+    cluster.ok(
+        "run -d --name app --restart always --stop-signal KILL -v plain:/v busybox sleep 1000",
+    )?;
+    wait_for_starts(cluster, 1)?;
+    wait_for_copy(&manager, "data")?;
+    wait_for_copy(&manager, "plain")?;
+    cluster
+        .flotilla(&format!("backup {}", backup.display()))?
+        .ok()?;
+
+    lab.host(0).power_off()?;
+    wait_for(&manager, "data", "the advice", |it| {
+        it.problems.concat().contains("volume promote")
+    })?;
+    for volume in ["data", "plain"] {
+        cluster
+            .flotilla(&format!("volume promote {volume}"))?
+            .ok()?;
+    }
+    wait_for_starts(cluster, 2)?;
+    in_task(cluster.docker(), "app", &["touch", "/v/new"])?;
+    let nodes = [
+        status(&manager, "data")?.node,
+        status(&manager, "plain")?.node,
+    ];
+    // The former node returns without learning of the failover.
+    cluster.manager.kill()?;
+    lab.host(0).power_on()?;
+    restore_state(cluster, &backup, 3)?;
+
+    for (volume, node) in ["data", "plain"].into_iter().zip(nodes) {
+        wait_for(&cluster.manager.unix(), volume, "the newer data", |it| {
+            it.node == node
+        })?;
+        wait_for_copy(&cluster.manager.unix(), volume)?;
+    }
+    wait_for_starts(cluster, 3)?;
+    cluster.wait_for_output("exec app ls /v", "new", TIMEOUT)?;
+    ensure!(in_volume(cluster, "plain", "ls")? == "new");
+    let starts = lab
+        .host(0)
+        .shell("cat /var/lib/docker/volumes/data/_data/starts")?;
+    ensure!(
+        starts.trim() == "start",
+        "the outdated data was used: {starts}"
+    );
+    // The manual's advice removes only the outdated data.
+    cluster.ok("volume rm host1/data")?;
+    ensure!(lab.host(0).docker(&["volume", "inspect", "data"]).is_err());
+    wait_for_starts(cluster, 3)
+}
+
+/// Runs the manual's commands after the loss of the manager, the volume's node and its standby.
+pub(crate) fn total_loss(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    lab.each(postgres_image)?;
+    cluster.flotilla("node rm --force host3")?.ok()?;
+    cluster.ok("swarm init")?;
+    server.connect(&manager)?;
+    deploy(cluster.docker(), &server, "### PostgreSQL", "shop")?;
+    let create = ["psql", "-Atc", "create table orders as select 42 id"];
+    in_task(cluster.docker(), "shop_db", &create)?;
+    wait_for_copy(&manager, "shop_data")?;
+    cluster.flotilla("volume backup shop_data")?.ok()?;
+    cluster.manager.kill()?;
+    lab.host(0).power_off()?;
+    lab.host(1).power_off()?;
+
+    let procedure = MANUAL
+        .split_once("## After a total loss")
+        .context("no procedure")?
+        .1;
+    let lines = procedure.lines().take_while(|it| !it.starts_with("## "));
+    for line in lines.filter_map(|it| it.trim().strip_prefix("# ")) {
+        let line = line.replace("ssh://root@host3", &lab.host(2).tcp());
+        match line.split_once(' ').context("no command")? {
+            ("restic", arguments) => server.restic(&format!("{arguments} --no-lock")).map(drop)?,
+            ("flotilla", arguments) if let Some(file) = arguments.strip_prefix("restore ") => {
+                let file = file.split(' ').next().context("no file")?;
+                restore_state(cluster, &server.dir().join(file), 0)?;
+            }
+            ("flotilla", arguments) => cluster.flotilla(arguments)?.ok().map(drop)?,
+            // The lab has no service manager, and `server.restic` has the variables.
+            ("systemctl" | "export", _) => {}
+            _ => anyhow::bail!("unknown command: {line}"),
+        }
+    }
+    let query = ["psql", "-Atc", "select id from orders"];
+    ensure!(in_task(cluster.docker(), "shop_db", &query)? == "42");
+    cluster.flotilla("volume backup shop_data")?.ok().map(drop)
+}
+
+/// Replaces the manager, which has ended, with one from a backup. Waits for this many ready nodes.
+fn restore_state(cluster: &mut Cluster, backup: &Path, nodes: usize) -> Result<()> {
+    let data = backup.with_file_name("restored");
+    cluster
+        .flotilla(&format!(
+            "restore {} --data {}",
+            backup.display(),
+            data.display()
+        ))?
+        .ok()?;
+    *cluster = Cluster::behind(Flotilla::start_on(&data, &[])?, nodes)?;
+    Ok(())
+}
+
+fn wait_for_task_error(cluster: &Cluster, expected: &str) -> Result<()> {
+    wait::until("the task's error", TIMEOUT, || {
+        let errors =
+            cluster.ok("service ps --no-trunc -f desired-state=running --format {{.Error}} db")?;
+        contains(&errors, expected).map(Some)
+    })
+}
+
+/// Waits until the task of [`COUNTER`] finds this many starts in its volume.
+fn wait_for_starts(cluster: &Cluster, count: usize) -> Result<()> {
+    wait::until("the task's start", TIMEOUT, || {
+        let starts = in_task(cluster.docker(), "db", &["cat", "/v/starts"])?;
+        ensure!(starts.lines().count() == count, "{starts:?}");
+        Ok(Some(()))
+    })
+}

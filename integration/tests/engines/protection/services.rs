@@ -1,0 +1,69 @@
+//! The protected volumes of services.
+
+use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
+use integration::lab::Lab;
+use integration::protection::{TIMEOUT, postgres_image, status, wait_for, wait_for_copy};
+use integration::s3::S3;
+
+use super::contains;
+use super::examples::{deploy, in_task};
+
+/// The manual's PostgreSQL stack moves to its standby, and then off a drained node.
+pub(crate) fn moves(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    lab.each(postgres_image)?;
+    cluster.ok("swarm init")?;
+    server.connect(&manager)?;
+    deploy(cluster.docker(), &server, "### PostgreSQL", "shop")?;
+    let sql = |query| in_task(cluster.docker(), "shop_db", &["psql", "-Atc", query]);
+    sql("create table orders as select 1 id")?;
+    let standby = wait_for_copy(&manager, "shop_data")?
+        .standby
+        .context("no standby")?;
+    let running = "service ps -f desired-state=running --format {{.Node}} shop_db";
+
+    sql("insert into orders values (2)")?;
+    cluster
+        .flotilla(&format!("volume move shop_data {standby}"))?
+        .ok()?;
+    cluster.wait_for_output(running, &standby, TIMEOUT)?;
+    ensure!(sql("select sum(id) from orders")? == "3");
+
+    sql("insert into orders values (4)")?;
+    cluster
+        .flotilla(&format!("node drain {standby} --with-volumes --wait"))?
+        .ok()?;
+    let node = status(&manager, "shop_data")?.node.context("no node")?;
+    ensure!(node != standby, "the drain has left the volume behind");
+    cluster.wait_for_output(running, &node, TIMEOUT)?;
+    ensure!(sql("select sum(id) from orders")? == "7");
+    cluster.assert_output("service ps --format {{.Error}} shop_db", "")
+}
+
+pub(crate) fn labels(_: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    let deploy = |labels: &str| {
+        let file = format!(
+            "{{services: {{app: {{image: busybox, command: [sleep, '1000'], stop_signal: KILL, volumes: ['data:/v']}}}}, \
+             volumes: {{data: {{labels: {{{labels}}}}}}}}}"
+        );
+        let line = "stack deploy --detach=false --resolve-image=never -c - shop";
+        let output = cluster.run_with(line, file.as_bytes())?;
+        let warnings = output.stderr.clone();
+        output.ok().map(|_| warnings)
+    };
+    cluster.ok("swarm init")?;
+    deploy("")?;
+    contains(
+        &deploy("com.flotilla.failover: auto")?,
+        "needs the option replica",
+    )?;
+    deploy("com.flotilla.failover: auto, com.flotilla.replica: 1s")?;
+    wait_for_copy(&manager, "shop_data")?;
+    cluster.ok("volume create --label com.flotilla.replica=2s shop_data")?;
+    wait_for(&manager, "shop_data", "the new label", |it| {
+        it.options["replica"] == "2s" && it.options["failover"] == "auto"
+    })
+    .map(drop)
+}
