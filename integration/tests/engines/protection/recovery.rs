@@ -67,7 +67,9 @@ pub(crate) fn wiped_volume(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     // The host is installed again while the manager is away.
     cluster.manager.kill()?;
     let host = lab.host(0);
-    host.docker(&["rm", "-f", &host.docker(&["ps", "-qf", "name=db"])?])?;
+    for user in host.docker(&["ps", "-aqf", "volume=data"])?.lines() {
+        host.docker(&["rm", "-f", user])?;
+    }
     host.docker(&["volume", "rm", "data"])?;
     cluster.manager.start_again()?;
     wait_for(&cluster.manager.unix(), "data", "the loss", |it| {
