@@ -11,7 +11,6 @@ use raft_store::sim::SeededRng;
 
 use crate::client::{Client, ContainerOptions};
 use crate::focus::{self, Focus, Subject};
-use crate::keepers::VOLUME;
 use crate::seed::millis;
 
 /// The names that clients give to containers: few, so that they collide.
@@ -178,8 +177,7 @@ impl User {
             0..2 => drop(self.client.create_network(network).await),
             2 => drop(self.client.remove_network(network).await),
             3..5 => {
-                // While a copy has stopped it, its engine would accept a network that prevents its start.
-                if let Some(id) = self.pick().await.filter(|id| !self.is_protected(id)) {
+                if let Some(id) = self.pick().await {
                     self.client.connect(network, &id).await;
                 }
             }
@@ -317,14 +315,6 @@ impl User {
         let number = self.rng.below(listed.len().max(1) as u64);
         let (id, _) = listed.get(usize::try_from(number).ok()?)?;
         Some(id.clone())
-    }
-
-    /// Returns true if a container mounts the volume that has a standby copy.
-    fn is_protected(&self, id: &str) -> bool {
-        let world = &self.client.world;
-        let hosts = world.hosts.iter();
-        let mut users = hosts.flat_map(|it| it.engine.volume_users(VOLUME));
-        users.any(|it| world.first_id(&it.id) == world.first_id(id))
     }
 
     fn name(&mut self) -> String {
