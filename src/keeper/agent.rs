@@ -131,6 +131,7 @@ impl Agent for Keeper {
 
     fn terminate(&mut self) {
         if let Some(context) = self.context.get() {
+            context.host.freezer.announce_exit();
             // No container is frozen again while this guard exists.
             std::mem::forget(context.host.freezer.end_pauses());
             context.with_situation(|it| context.host.stops.abandon(it));

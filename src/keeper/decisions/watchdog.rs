@@ -1,5 +1,5 @@
-//! What the watchdog does about a keeper that hangs. It ends overdue pauses, and kills a silent keeper, so that its engine
-//! starts another one. That may never happen, so it first freezes the writers of the volumes that have leases.
+//! What the watchdog does about a keeper that hangs or crashes. It ends overdue pauses, and kills a silent keeper, so that
+//! its engine starts another one. That may never happen, so it freezes the writers of the volumes that have leases.
 //!
 //! **Invariant**: it thaws each pause once. A later freeze of that container may be a fence or a user's pause.
 
@@ -28,6 +28,8 @@ pub struct Heartbeat {
     pub pauses: BTreeMap<PathBuf, Duration>,
     /// When the lease of each volume expires, unless it has.
     pub leases: BTreeMap<String, Duration>,
+    /// The keeper was told to exit, or has a successor.
+    pub is_leaving: bool,
 }
 
 /// The watchdog of one keeper.
@@ -73,7 +75,6 @@ impl Watchdog {
         };
         match self.silent_polls >= limit {
             true => Actions {
-                fence: self.last.leases.keys().cloned().collect(),
                 kill: true,
                 ..self.on_exit()
             },
@@ -83,7 +84,11 @@ impl Watchdog {
 
     /// Handles the end of the keeper.
     pub fn on_exit(&mut self) -> Actions {
-        self.thaw_overdue(Duration::MAX)
+        let leases = self.last.leases.keys().filter(|_| !self.last.is_leaving);
+        Actions {
+            fence: leases.cloned().collect(),
+            ..self.thaw_overdue(Duration::MAX)
+        }
     }
 
     fn thaw_overdue(&mut self, now: Duration) -> Actions {
@@ -105,7 +110,7 @@ mod tests {
     fn pause(end: u64) -> Heartbeat {
         Heartbeat {
             pauses: [("db".into(), at(end))].into(),
-            leases: BTreeMap::new(),
+            ..Heartbeat::default()
         }
     }
 
@@ -132,6 +137,21 @@ mod tests {
         }
         let last = watchdog.on_silence(at(1000));
         assert!(last.kill && last.thaw.len() == 1);
+    }
+
+    #[test]
+    fn a_crash_fences_the_writers_but_a_planned_exit_does_not() {
+        let fenced = [false, true].map(|is_leaving| {
+            let mut watchdog = Watchdog::default();
+            let heartbeat = Heartbeat {
+                leases: [("data".to_owned(), at(8))].into(),
+                is_leaving,
+                ..Heartbeat::default()
+            };
+            watchdog.on_heartbeat(heartbeat, at(0));
+            watchdog.on_exit().fence
+        });
+        assert_eq!(fenced, [vec!["data".to_owned()], vec![]]);
     }
 
     #[test]

@@ -66,6 +66,10 @@ impl Heartbeats {
         self.send(|it| it.leases = leases);
     }
 
+    pub(super) fn send_leaving(&self) {
+        self.send(|it| it.is_leaving = true);
+    }
+
     pub(super) fn set_writers(&self, volume: &str, writers: &[Writer]) {
         let (_, unsent) = &mut *self.state.lock();
         unsent.insert(volume.to_owned(), writers.to_vec());

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fake_engine::Container;
-use flotilla_keeper_decisions::watchdog::POLL_INTERVAL;
+use flotilla_keeper_decisions::watchdog::{Actions, POLL_INTERVAL};
 use flotilla_planner::overlay::protocol::keeper::own_volume;
 use flotilla_runtime::clock;
 use raft_store::sim::SeededRng;
@@ -231,7 +231,8 @@ impl Keepers {
         if own.hung_since.is_some() {
             return own.watch(now);
         }
-        let Some(run) = run.filter(|_| now >= own.restarts_at) else {
+        let can_start = now >= own.restarts_at && !host.is_hung();
+        let Some(run) = run.filter(|_| can_start || own.process.is_some()) else {
             return;
         };
         let configuration = || {
@@ -322,7 +323,7 @@ impl Keeper {
                 (self.node.disk.copy.iter_mut()).for_each(|it| it.is_damaged = true)
             }
             Fault::UnmountedVolume => {
-                // Until its first copy, the cluster does not know which directory is the right one.
+                // Until its node has reported it, the cluster does not know which directory is the right one.
                 let primary =
                     (self.process.as_ref()).and_then(|it| it.configuration.primaries.get(VOLUME));
                 if primary.is_some_and(|it| it.identity.is_some()) {
@@ -338,20 +339,27 @@ impl Keeper {
         let Some((polled, process)) = polled.zip(self.process.as_mut()) else {
             return;
         };
-        let (actions, node) = (process.watchdog.on_silence(now), &mut self.node);
+        let actions = process.watchdog.on_silence(now);
         self.hung_since = Some(polled + POLL_INTERVAL);
-        (node.paused).retain(|id, _| actions.thaw.iter().all(|it| it.as_os_str() != &**id));
-        if !actions.fence.is_empty() {
-            node.fenced = node.writers().into_iter().map(|it| it.id).collect();
-        }
+        self.carry_out(&actions);
         if actions.kill {
-            node.host.count(Effect::HungKeeper);
+            self.node.host.count(Effect::HungKeeper);
             self.kill(now);
         }
     }
 
+    fn carry_out(&mut self, actions: &Actions) {
+        let node = &mut self.node;
+        (node.paused).retain(|id, _| actions.thaw.iter().all(|it| it.as_os_str() != &**id));
+        if !actions.fence.is_empty() {
+            node.fenced = node.writers().into_iter().map(|it| it.id).collect();
+        }
+    }
+
     fn crash(&mut self, now: Duration) {
-        if self.process.is_some() {
+        if let Some(process) = &mut self.process {
+            let actions = process.watchdog.on_exit();
+            self.carry_out(&actions);
             self.node.host.count(Effect::KilledKeeper);
             self.kill(now);
         }

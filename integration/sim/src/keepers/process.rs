@@ -90,6 +90,7 @@ impl Process {
                 .map(|(id, it)| (id.into(), it.began + it.budget))
                 .collect(),
             leases: self.leases.expiries(&self.configuration, now),
+            is_leaving: false,
         };
         self.watchdog.on_heartbeat(heartbeat, now);
         let fenced = BTreeSet::from_iter((!node.fenced.is_empty()).then(|| VOLUME.to_owned()));
@@ -184,9 +185,10 @@ impl Process {
         }
         let configuration = &self.configuration;
         if let Some(primary) = configuration.primaries.get(VOLUME) {
-            let is_other = |expected: &String| node.identify(|_, _| {}).as_ref() != Ok(expected);
-            self.rounds
-                .set_replaced(VOLUME, primary.identity.as_ref().is_some_and(is_other));
+            let mut is_replaced = false;
+            let identity = node.identify(|record, found| is_replaced = record.is_replaced(found));
+            let found = identity.ok().map(|it| (it, is_replaced));
+            self.rounds.identify(VOLUME, primary, found);
         }
         let disk = &mut node.disk;
         let Some(copy) = &mut disk.copy else {

@@ -7,7 +7,9 @@ use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::protection::{Databases, TIMEOUT, now, status, use_xfs, wait_for, wait_for_copy};
+use integration::protection::{
+    Databases, TIMEOUT, keeper_pid, now, status, use_xfs, wait_for, wait_for_copy,
+};
 use integration::{agents, harness, wait};
 
 use crate::protection::{
@@ -71,6 +73,31 @@ pub(crate) fn partition(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let kept = in_volume(cluster, "data", "cat times")?;
     contains(&kept, &format!("{first:.2}"))?;
     contains(&kept, &format!("{:.2}", stopped[0]))
+}
+
+/// An engine that hangs restarts no keeper, and its node is soon lost.
+pub(crate) fn crashed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = start_writer(lab, cluster, "auto")?;
+    let crash = |pid| old.shell(&format!("kill -KILL {pid}"));
+    let first = keeper_pid(old)?;
+    crash(first)?;
+    wait::until_true("the next keeper", TIMEOUT, || Ok(keeper_pid(old)? != first))?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    keeps_writing(old)?;
+
+    let second = keeper_pid(old)?;
+    old.hang()?;
+    crash(second)?;
+    old.cut()?;
+    let resumed = wait::until("the new writer", TIMEOUT, || {
+        Ok(times(new)?.first().copied())
+    })?;
+    let last = old.shell("tail -n 1 /var/lib/docker/volumes/data/_data/times")?;
+    ensure!(
+        last.trim().parse::<f64>()? < resumed,
+        "two writers: {last} and {resumed}"
+    );
+    old.power_off()
 }
 
 pub(crate) fn promotion(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
