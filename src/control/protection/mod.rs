@@ -21,15 +21,14 @@ mod standbys;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{fmt, io};
 
 use api_compat::protocol::error::ApiError;
-use api_compat::volumes::protection::BackupSchedule;
 use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
 use flotilla_model::{Caller, NodeId, Realm, RequestId, Volume};
-use flotilla_planner::protection::backups::sources;
+use flotilla_planner::protection::backups::{is_slow, sources};
 use flotilla_planner::protection::{Statuses, Work, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
 use flotilla_runtime::clock;
@@ -41,9 +40,6 @@ use parking_lot::Mutex;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
-
-/// A backup that takes this long is never reported as slow.
-const MIN_BACKUP_TIME: Duration = Duration::from_mins(1);
 
 /// Produces what `flotilla backup` writes.
 pub struct StateSource(pub Box<dyn Fn() -> BoxStream<'static, io::Result<Bytes>> + Send + Sync>);
@@ -225,11 +221,8 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
         .primary()
         .filter(|_| volume.is_replicated() && volume.protection.standby.is_none());
     let now = clock::instant();
-    let is_overdue = |attempt: &rounds::Attempt| match volume.options().backup {
-        Some(BackupSchedule::Every(interval)) => {
-            attempt.has_run_for(interval.max(MIN_BACKUP_TIME), now)
-        }
-        Some(BackupSchedule::Cron(_)) | None => false,
+    let is_overdue = |attempt: &rounds::Attempt| {
+        (attempt.running_for(now)).is_some_and(|it| is_slow(volume, it, view.now))
     };
     let has_news = (state.attempts.lock().iter()).any(|(work, it)| {
         matches!(work, Work::BackUp(_)) && (it.error.is_some() || is_overdue(it))

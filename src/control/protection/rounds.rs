@@ -34,8 +34,9 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn has_run_for(&self, time: Duration, now: Instant) -> bool {
-        self.is_running && now.saturating_duration_since(self.next) > time
+    pub(super) fn running_for(&self, now: Instant) -> Option<Duration> {
+        self.is_running
+            .then(|| now.saturating_duration_since(self.next))
     }
 }
 

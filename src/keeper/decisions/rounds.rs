@@ -71,6 +71,7 @@ struct State {
     failures: u32,
     error: Option<String>,
     is_replaced: bool,
+    identity: Option<(u64, String)>,
     last: Option<Round>,
 }
 
@@ -121,9 +122,14 @@ impl Rounds {
         }
     }
 
-    /// Records whether a volume may be another one than that of its copy.
-    pub fn set_replaced(&mut self, volume: &str, is_replaced: bool) {
-        self.0.entry(volume.to_owned()).or_default().is_replaced = is_replaced;
+    /// Records the identity of a volume, if it can be found, and whether its node knows that its directory was replaced.
+    pub fn identify(&mut self, volume: &str, primary: &Primary, found: Option<(String, bool)>) {
+        let state = self.0.entry(volume.to_owned()).or_default();
+        let is_other = |expected: &String| found.as_ref().is_none_or(|it| it.0 != *expected);
+        state.is_replaced = primary.identity.as_ref().is_some_and(is_other);
+        // A first copy can take hours, so the cluster learns the right directory before that.
+        let known = found.filter(|(_, is_replaced)| !is_replaced && primary.identity.is_none());
+        state.identity = known.map(|(identity, _)| (primary.pairing, identity));
     }
 
     /// Returns true while any round is in progress.
@@ -147,6 +153,7 @@ impl Rounds {
                 lease: holders.get(volume).map(|it| (it.epoch, it.silence(now))),
                 error: contact.or_else(|| state?.error.clone()),
                 is_replaced: state.is_some_and(|it| it.is_replaced),
+                identity: state.and_then(|it| it.identity.clone()),
                 round: state.and_then(|it| it.last),
             };
             (volume.clone(), status)
@@ -238,13 +245,27 @@ fn retry_delay(failure: Failure, failures: u32, interval: Duration) -> Duration 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{at, primary};
+    use crate::testing::{PAIRING, at, primary};
 
     fn in_contact(configuration: &Configuration) -> Leases {
         let mut leases = Leases::default();
         let requests = leases.requests(configuration, "b");
         leases.record(configuration, (&requests, at(0)), &Ok(vec![true; 9]));
         leases
+    }
+
+    #[test]
+    fn a_directory_is_reported_before_its_first_copy_unless_it_was_replaced() {
+        let configuration = primary();
+        let reported = [false, true].map(|is_replaced| {
+            let (mut rounds, own) = (Rounds::default(), &configuration.primaries["data"]);
+            rounds.identify("data", own, Some(("first".to_owned(), is_replaced)));
+            let held = (&Leases::default(), &BTreeSet::new());
+            rounds.status(&configuration, held, at(0))["data"]
+                .identity
+                .clone()
+        });
+        assert_eq!(reported, [Some((PAIRING, "first".to_owned())), None]);
     }
 
     /// Returns the seconds before `end` at which a capture begins. It holds the writers for `held` milliseconds.

@@ -29,14 +29,9 @@ pub(crate) struct Captured {
 /// Finds the volumes that may not be those of their copies. This does not wait for a round, which needs the standby.
 pub(crate) fn check_identities(context: &Context) {
     for (name, primary) in &context.configuration().primaries {
-        let is_same = |expected| {
-            context
-                .host
-                .volume(name)
-                .is_ok_and(|it| it.identity == expected)
-        };
-        let is_replaced = !primary.identity.as_deref().is_none_or(is_same);
-        context.rounds.lock().set_replaced(name, is_replaced);
+        let volume = context.host.volume(name).ok();
+        let found = volume.map(|it| (it.identity, it.is_replaced));
+        context.rounds.lock().identify(name, primary, found);
     }
 }
 

@@ -21,6 +21,8 @@ use crate::requests::volumes::lookup::find;
 use crate::view::{View, volumes};
 
 const DEFAULT_REGION: &str = "us-east-1";
+/// A backup that takes this long is never reported as slow.
+const MIN_BACKUP_TIME: Duration = Duration::from_mins(1);
 
 /// Returns one volume of each group whose backup is due.
 pub(super) fn due(view: &View<'_>) -> BTreeSet<String> {
@@ -50,6 +52,20 @@ fn is_due(view: &View<'_>, volume: &Volume) -> bool {
                 cron.has_passed(last.unwrap_or(volume.created), view.now)
             }
         }
+}
+
+/// Returns true if a volume's backup has been running for so long that it delays the next one.
+pub fn is_slow(volume: &Volume, running: Duration, now: Timestamp) -> bool {
+    running > MIN_BACKUP_TIME
+        && volume
+            .options()
+            .backup
+            .is_some_and(|schedule| match schedule {
+                BackupSchedule::Every(interval) => running > interval,
+                BackupSchedule::Cron(cron) => {
+                    (now.checked_sub(running)).is_ok_and(|began| cron.has_passed(began, now))
+                }
+            })
 }
 
 /// Returns true if something has never happened, or at least `interval` ago.

@@ -106,7 +106,11 @@ pub fn next_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Optio
         let (previous, node) = (Some(standby.pairing), None);
         return Some(ProtectionStep::SetStandby { previous, node });
     }
-    let identity = copy_of(statuses, volume).and_then(|it| it.age.and(it.identity));
+    let copied = copy_of(statuses, volume).and_then(|it| it.age.and(it.identity));
+    let identity = copied.or_else(|| {
+        let (pairing, identity) = primary_status(statuses, volume)?.identity.clone()?;
+        (pairing == standby.pairing).then_some(identity)
+    });
     if let Some(identity) = identity.filter(|_| volume.protection.identity.is_none()) {
         let pairing = standby.pairing;
         return Some(ProtectionStep::Identify { pairing, identity });

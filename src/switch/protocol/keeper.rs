@@ -395,6 +395,9 @@ pub struct PrimaryStatus {
     pub error: Option<String>,
     /// The volume cannot be found, or does not have [`Primary::identity`].
     pub is_replaced: bool,
+    /// The pairing and the identity of the volume, while [`Primary::identity`] is missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<(u64, String)>,
     /// The last round that succeeded.
     pub round: Option<Round>,
 }

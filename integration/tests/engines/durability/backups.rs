@@ -154,7 +154,6 @@ impl<'a> Backups<'a> {
         if self.checked.len().is_multiple_of(OWN_RESTORES) {
             let volume = format!("restored-{id:.8}");
             client.flotilla(&format!("volume restore {name} {id} --to {volume}"))?;
-            // The new volume has the labels of the original.
             client.flotilla(&format!(
                 "volume protect {volume} --backup off --replica off --failover wait"
             ))?;

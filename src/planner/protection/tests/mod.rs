@@ -187,6 +187,54 @@ fn a_new_standby_gets_only_the_directory_that_the_last_one_had() {
 }
 
 #[test]
+fn a_directory_is_recorded_before_its_first_copy() {
+    let world = world("auto");
+    let pairing = volume(&world).protection.standby.unwrap().pairing;
+    let steps = [pairing, pairing - 1].map(|reported| {
+        let primary = PrimaryStatus {
+            identity: Some((reported, "first".to_owned())),
+            ..PrimaryStatus::default()
+        };
+        let primaries = [("data".to_owned(), primary)].into();
+        let statuses = [(
+            node(1),
+            Status {
+                primaries,
+                ..idle()
+            },
+        )]
+        .into();
+        world.view(|view| next_step(view, &statuses, volume(&world)))
+    });
+    let identity = "first".to_owned();
+    assert_eq!(
+        steps,
+        [Some(ProtectionStep::Identify { pairing, identity }), None]
+    );
+}
+
+#[test]
+fn a_backup_is_slow_once_the_next_one_is_due() {
+    let began: Timestamp = "2026-01-01T03:00:01Z".parse().unwrap();
+    for (schedule, minutes, expected) in [
+        ("1h", 59, false),
+        ("1h", 61, true),
+        ("10s", 0, false),
+        ("10s", 2, true),
+        ("0 3 * * *", 23 * 60, false),
+        ("0 3 * * *", 24 * 60, true),
+        ("off", 9999, false),
+    ] {
+        let mut volume = volume(&world("wait")).clone();
+        let overrides = &mut volume.protection.overrides;
+        overrides.insert("com.flotilla.backup".to_owned(), schedule.to_owned());
+        let running = Duration::from_secs(minutes * 60 + 30);
+        let is_slow = backups::is_slow(&volume, running, began + running);
+        assert_eq!(is_slow, expected, "{schedule} after {minutes} minutes");
+    }
+}
+
+#[test]
 fn only_volumes_with_the_same_schedule_share_a_backup() {
     let mut world = world("wait");
     for (name, schedule) in [
