@@ -40,6 +40,8 @@ pub(crate) enum Error {
     },
     #[error("the volume was replaced during the copy")]
     ReplacedDuringCopy,
+    #[error("volume {0} is fenced, because its node reaches neither the standby nor the leader")]
+    Fenced(String),
 
     #[error("container {0:.12} has no cgroup of its own")]
     NoCgroup(String),

@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
 use super::error::{Cause, Error, Failure, Result};
-use super::integrity;
 use super::repository::{Access, Repository, describe, path_of};
 use super::source::{self, Readings};
+use super::{empty_tree, integrity};
 use crate::host::clock;
 use crate::stage::Stage;
 use crate::tree::manifest::Reader;
@@ -78,6 +78,9 @@ pub(super) struct Description {
     /// The repository was checked for lost data first. Version 0.3.0 did not do that.
     #[serde(default)]
     is_inspected: bool,
+    /// Counts the volume's snapshots, whatever the clocks say. Version 0.3.0 did not record it.
+    #[serde(default)]
+    pub(super) sequence: u64,
     /// Describes the files that are left out, because they could not be read.
     pub(super) omitted: Option<String>,
 }
@@ -87,6 +90,12 @@ impl Description {
     pub(super) fn of(snapshot: &SnapshotFile) -> Self {
         let text = snapshot.description.as_deref().unwrap_or_default();
         serde_json::from_str(text).unwrap_or_default()
+    }
+
+    /// Returns the sequence number of the snapshot that follows these.
+    pub(super) fn next_sequence(snapshots: &[SnapshotFile]) -> u64 {
+        let last = snapshots.iter().map(|it| Self::of(it).sequence).max();
+        last.unwrap_or_default().saturating_add(1)
     }
 }
 
@@ -103,6 +112,7 @@ pub(super) fn save_volumes<'a>(
         .zip(staged)
         .try_for_each(|((volume, source), staged)| {
             let lost = lost.as_deref().unwrap_or_default();
+            empty_tree::before_backup(access, Reader::open(&staged.manifest)?)?;
             let result = access.step(|it| save_volume(it, (volume, source, staged), lost));
             if let Err(
                 Error::DamagedStage(_)
@@ -204,6 +214,7 @@ fn save_volume(
     let needs_trial = is_parent_lost || !(earlier.is_empty() || last.is_inspected);
     let description = Description {
         is_inspected: true,
+        sequence: Description::next_sequence(&earlier),
         omitted: staged.omitted.clone(),
         directory: Some(staged.directory.clone()),
         replacements: last.replacements.saturating_add(is_replaced.into()),
@@ -267,7 +278,11 @@ pub(super) fn save_state(
     }
     integrity::inspect(access, &[])?;
     access.step(|repository| {
-        let snapshot = draft(&repository, clock::wall())?;
+        // `restic restore latest` must find it, even if an earlier node's clock was ahead.
+        let last = repository.own_snapshots(STATE_PATH, None)?.pop();
+        let last = last.and_then(|it| Duration::try_from(it.time.timestamp().as_duration()).ok());
+        let time = clock::wall().max(last.unwrap_or_default() + Duration::from_millis(1));
+        let snapshot = draft(&repository, time)?;
         let repository = repository.map(|it| it.to_indexed_ids())?;
         save(&repository, scratch, STATE_PATH, snapshot, true)?;
         repository.publish_snapshot()

@@ -36,6 +36,11 @@ pub(super) enum Error {
     Occupied(&'static str),
     #[error("the repository is damaged (`restic check` finds out more): {0}")]
     Damaged(String),
+    #[error(
+        "a file has the same content as the directory record {0}, and only restic can prune such a repository: turn the \
+         backups off while `restic prune` runs"
+    )]
+    AmbiguousBlob(String),
 
     #[error(
         "the staged copy of {0} is damaged, so the next backup makes a new one: check the node's disk"

@@ -8,6 +8,7 @@ use rustic_core::repofile::{IndexFile, PackId, SnapshotFile};
 use rustic_core::{FileType, Id, IndexedFullStatus, ReadBackend as _, RepairIndexOptions, TreeId};
 
 use super::error::{Error, Result};
+use super::prune;
 use super::repository::{Access, Repository};
 use super::storage::{MARKER, QUARANTINE, path_of};
 use crate::host::files::unless_missing;
@@ -26,7 +27,15 @@ pub(super) fn probe(access: &Access<'_>) -> Result<()> {
 /// Repairs the index before a backup of these paths. Returns the snapshots that lack data, or `None` if none was ever lost.
 pub(super) fn inspect(access: &Access<'_>, paths: &[String]) -> Result<Option<Vec<SnapshotFile>>> {
     access.step(|it| drop_lost_packs(&it))?;
-    access.step(|it| check_parents(it, paths))?;
+    // A backup takes the directories of the last snapshot over, even if they are missing.
+    let has_parents = || access.step(|it| has_parents(it, paths));
+    if !has_parents()? {
+        prune::recover(access)?;
+        if !has_parents()? {
+            access.storage.write(MARKER, &[EXPLANATION])?;
+            access.step(|it| repair_index(&it))?;
+        }
+    }
     is_marked(access)?
         .then(|| access.step(incomplete_snapshots))
         .transpose()
@@ -99,18 +108,17 @@ fn drop_lost_packs(repository: &Repository) -> Result<()> {
     repair_index(repository)
 }
 
-/// Notices a lost index file. A backup takes the directories of the last snapshot over, even if they are missing.
-fn check_parents(repository: Repository, paths: &[String]) -> Result<()> {
+/// Returns true if the last snapshots of these paths are complete. They are not after the loss of an index file.
+fn has_parents(repository: Repository, paths: &[String]) -> Result<bool> {
     let own = repository.matching_snapshots(|it| it.hostname == repository.host_name)?;
     let parent = |path: &String| own.iter().rfind(|it| it.paths.contains(path));
     let mut walk = Walk::new(repository)?;
     for snapshot in paths.iter().filter_map(parent) {
         if !walk.is_complete(snapshot.tree)? {
-            (walk.repository.backend.storage).write(MARKER, &[EXPLANATION])?;
-            return repair_index(&walk.repository);
+            return Ok(false);
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Makes the index list the packs that exist.

@@ -12,13 +12,16 @@
 //! | `resumption` | interrupted restores |
 //! | `inbox` | the cluster's state |
 //! | `integrity` | lost and damaged packs |
+//! | `prune`, `empty_tree` | deleting unused data, and the one file that confuses that |
 //! | `storage`, `s3`, `remote`, `retry` | where its files are |
 
 mod archive;
 pub(crate) mod checksum;
+mod empty_tree;
 mod error;
 pub(crate) mod inbox;
 mod integrity;
+mod prune;
 pub(crate) mod remote;
 mod repository;
 mod restore;
@@ -163,6 +166,10 @@ fn stage(
     }
     let options = sources.values().map(|it| &it.consistency);
     let captured = capture(context, &mut stages, options, &mut Duration::default())?;
+    // Its standby may have been promoted, and this snapshot would then pass for the latest data.
+    let expired =
+        context.with_situation(|(_, it)| it.iter().find(|it| sources.contains_key(*it)).cloned());
+    expired.map_or(Ok(()), |it| Err(Error::Fenced(it)))?;
     let time = clock::wall().saturating_sub(clock::since(captured.moment));
     let staged = stages
         .into_iter()

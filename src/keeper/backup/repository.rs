@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use flotilla_switch_protocol::agent::Secret;
 use flotilla_switch_protocol::keeper::{Outcome, Retention, Snapshot};
-use rustic_core::jiff::{Span, Zoned};
+use rustic_core::jiff::Zoned;
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{
-    ConfigOptions, Credentials, KeepOptions, KeyOptions, LimitOption, OpenStatus, PruneOptions,
-    RepositoryBackends, RepositoryOptions, RusticError,
+    ConfigOptions, Credentials, KeepOptions, KeyOptions, OpenStatus, RepositoryBackends,
+    RepositoryOptions, RusticError,
 };
 
 use super::archive::Description;
@@ -153,18 +153,6 @@ impl Repository {
         let entry = |(name, it)| (describe(it, name), Description::of(it).labels);
         Ok(Outcome::Volumes(latest.into_iter().map(entry).collect()))
     }
-
-    /// Deletes unused data. It is only marked at first, because a restore in progress may refer to it.
-    pub(super) fn prune(&self, may_rewrite: bool) -> Result<()> {
-        // Recent data may belong to a backup that the leader does not know about.
-        let mut options = PruneOptions::default().keep_pack(Span::new().hours(24));
-        if !may_rewrite {
-            options.max_repack = LimitOption::Percentage(0);
-        }
-        let plan = self.inner.prune_plan(&options);
-        let pruned = plan.and_then(|plan| self.inner.prune(&options, plan));
-        pruned.map_err(|it| self.backend.explain(it))
-    }
 }
 
 impl<S: rustic_core::Open> Repository<S> {
@@ -208,11 +196,12 @@ impl<S: rustic_core::Open> Repository<S> {
         retention: Retention,
     ) -> Result<()> {
         let own = self.own_snapshots(path, created_millis)?;
-        // The older snapshots may be the only ones with some files.
-        if own
-            .last()
-            .is_some_and(|it| Description::of(it).omitted.is_some())
-        {
+        let (last, sequence) = (
+            own.last().map(Description::of),
+            Description::next_sequence(&own),
+        );
+        // The older snapshots may be the only ones with some files. After a wrong clock, the latest one may not be last.
+        if last.is_some_and(|it| it.omitted.is_some() || it.sequence.saturating_add(1) < sequence) {
             return Ok(());
         }
         let mut keep = KeepOptions::default();
@@ -222,11 +211,22 @@ impl<S: rustic_core::Open> Repository<S> {
         keep.keep_weekly = Some(retention.weekly.into());
         keep.keep_monthly = Some(retention.monthly.into());
         keep.keep_yearly = Some(retention.yearly.into());
-        let deleted = keep.apply(own, &Zoned::now()).and_then(|verdicts| {
-            let expired = verdicts.iter().filter(|it| !it.keep);
-            let expired: Vec<_> = expired.map(|it| it.snapshot.id).collect();
-            self.inner.delete_snapshots(&expired)
-        });
+        let expired = |snapshots: Vec<SnapshotFile>| {
+            let verdicts = keep.apply(snapshots, &Zoned::now());
+            let verdicts = verdicts.map_err(|it| self.backend.explain(it))?.into_iter();
+            Result::<Vec<_>>::Ok(
+                verdicts
+                    .filter(|it| !it.keep)
+                    .map(|it| it.snapshot)
+                    .collect(),
+            )
+        };
+        // A snapshot that lacks files displaces no whole one.
+        let is_whole = |it: &SnapshotFile| Description::of(it).omitted.is_none();
+        let whole = expired(own.iter().filter(|it| is_whole(it)).cloned().collect())?;
+        let partial = expired(own)?.into_iter().filter(|it| !is_whole(it));
+        let ids = Vec::from_iter(whole.into_iter().chain(partial).map(|it| it.id));
+        let deleted = self.inner.delete_snapshots(&ids);
         deleted.map_err(|it| self.backend.explain(it))
     }
 

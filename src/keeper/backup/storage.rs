@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -148,6 +149,7 @@ pub(super) struct Backend {
     pub(super) new_key: OnceLock<String>,
     /// The path and the content of a new snapshot, until it is [published](Self::publish_snapshot).
     snapshot: OnceLock<(String, Vec<u8>)>,
+    ignores_index: AtomicBool,
 }
 
 impl Backend {
@@ -157,7 +159,13 @@ impl Backend {
             failure: OnceLock::new(),
             new_key: OnceLock::new(),
             snapshot: OnceLock::new(),
+            ignores_index: AtomicBool::new(false),
         }
+    }
+
+    /// Makes the index look empty, so that data which the repository has is stored again.
+    pub(super) fn ignore_index(&self) {
+        self.ignores_index.store(true, Ordering::Relaxed);
     }
 
     /// Writes the snapshot that `rustic_core` has saved.
@@ -209,6 +217,9 @@ impl ReadBackend for Backend {
     }
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        if kind == FileType::Index && self.ignores_index.load(Ordering::Relaxed) {
+            return Ok(Vec::new());
+        }
         let listed = self.checked("list", kind.dirname(), self.storage.list(kind.dirname()))?;
         // A directory looks empty after its disk is unmounted. A prune would take all data for unused.
         if listed.is_empty()

@@ -1,6 +1,6 @@
 //! Backs up trees to a repository in a directory, and restores them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,15 +10,17 @@ use std::{fs, io};
 use flotilla_switch_protocol::agent::Secret;
 use flotilla_switch_protocol::keeper::{Consistency, Outcome, Retention, Snapshot, Source};
 use proptest::prelude::*;
-use rustic_core::repofile::MasterKey;
+use rustic_core::jiff::{Span, Timestamp};
+use rustic_core::repofile::{BlobType, IndexFile, MasterKey, Tree};
 use rustic_core::{ConfigOptions, Credentials, KeyOptions, RepositoryBackends, RepositoryOptions};
 
-use super::archive::{Staged, save_volumes};
+use super::archive::{Staged, save_state, save_volumes};
 use super::error::{Error, Result};
 use super::integrity::probe;
 use super::repository::{Access, Repository, connect};
 use super::restore::{restore, verify};
 use super::storage::{Backend, Directory, MARKER, QUARANTINE, Range, Storage};
+use super::{empty_tree, prune};
 use crate::host::clock;
 use crate::tree::IdMap;
 use crate::tree::tests::{Fixture, content, describe, rounds};
@@ -283,10 +285,66 @@ fn a_prune_keeps_the_data_of_a_backup_in_progress() {
     );
     fs::rename(&snapshot, &aside).unwrap();
     for may_rewrite in [true, false] {
-        setup.open(usize::MAX).prune(may_rewrite).unwrap();
+        prune::run(&setup.access(usize::MAX), may_rewrite).unwrap();
     }
     fs::rename(aside, snapshot).unwrap();
     assert_eq!(setup.restored(), describe(&setup.fixture.volume));
+}
+
+#[test]
+fn data_that_a_prune_has_marked_during_a_backup_is_recovered() {
+    for is_interrupted in [false, true] {
+        let mut setup = Setup::new();
+        let file = setup.fixture.volume.join("file");
+        fs::write(&file, "content").unwrap();
+        let id = setup.back_up(usize::MAX).unwrap().remove(0).id;
+        let snapshot = setup.path.join("snapshots").join(&id);
+        let backup = || {
+            let content = fs::read(&snapshot)?;
+            fs::remove_file(&snapshot)?;
+            setup.open(usize::MAX).prune(true, Span::new())?;
+            Ok(fs::write(&snapshot, content)?)
+        };
+        if is_interrupted {
+            backup().unwrap();
+            fs::remove_file(&file).unwrap();
+            assert_eq!(setup.back_up(usize::MAX).unwrap()[0].warnings, [""; 0]);
+        } else {
+            prune::guard(&setup.access(usize::MAX), backup).unwrap();
+        }
+        let target = tempfile::tempdir().unwrap();
+        restore(
+            setup.open(0),
+            "data",
+            Some(&id),
+            (target.path(), IdMap::default()),
+        )
+        .unwrap();
+    }
+}
+
+#[test]
+fn a_file_that_looks_like_an_empty_directory_is_stored_again_for_each_prune() {
+    let mut setup = Setup::new();
+    let volume = setup.fixture.volume.clone();
+    fs::create_dir(volume.join("directory")).unwrap();
+    fs::write(volume.join("file"), empty_tree::CONTENT).unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    let (began, (_, id)) = (
+        Timestamp::UNIX_EPOCH + clock::wall(),
+        Tree::default().serialize().unwrap(),
+    );
+    prune::run(&setup.access(usize::MAX), true).unwrap();
+    let (repository, mut recent) = (setup.open(0), BTreeSet::new());
+    for file in repository.inner.stream_files::<IndexFile>().unwrap() {
+        let packs = file.unwrap().1.packs.into_iter();
+        let blobs = packs
+            .filter(|it| it.time >= Some(began))
+            .flat_map(|it| it.blobs);
+        recent.extend(blobs.filter(|it| *it.id == *id).map(|it| it.tpe));
+    }
+    assert_eq!(recent, [BlobType::Tree, BlobType::Data].into());
+    assert_eq!(setup.restored(), describe(&volume));
 }
 
 type Fault = fn(&Path, Vec<u8>) -> io::Result<()>;
@@ -398,6 +456,30 @@ fn a_clock_that_is_behind_does_not_expire_the_new_snapshot() {
     let ids = Vec::from_iter(setup.list().into_iter().map(|it| it.id));
     assert_eq!(ids, [&*new.id, &*old.id]);
     assert!(new.warnings.concat().contains(&old.id[..8]), "{new:?}");
+    setup.back_up(0).unwrap_err();
+    assert_eq!(setup.list().len(), 2);
+}
+
+#[test]
+fn the_latest_state_is_last_even_after_a_clock_that_was_ahead() {
+    let setup = Setup::new();
+    let (access, directory) = (setup.access(usize::MAX), setup.fixture.directory.path());
+    let states = || access.step(|it| it.snapshots("/cluster")).unwrap();
+    let save = |content| {
+        fs::write(directory.join("part"), content).unwrap();
+        let (parts, scratch) = ([directory.join("part")], directory.join("inbox/whole"));
+        save_state(&access, &parts, &scratch, Retention::default()).unwrap();
+    };
+    save("old");
+    let mut ahead = states().remove(0);
+    ahead.time += Span::new().hours(1);
+    setup
+        .open(usize::MAX)
+        .inner
+        .save_snapshots(vec![ahead.clone()])
+        .unwrap();
+    save("new");
+    assert!(matches!(&*states(), [it] if it.tree != ahead.tree));
 }
 
 #[test]
@@ -428,6 +510,9 @@ fn an_unreadable_file_is_named_and_costs_no_other() {
         fs::read_to_string(target.path().join("tree/file")).unwrap(),
         "content"
     );
+    fs::remove_dir_all(setup.fixture.volume.join("d")).unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    assert_eq!(setup.list()[0].id, whole);
 }
 
 #[test]
@@ -548,7 +633,7 @@ fn a_repository_that_disappears_is_not_empty() {
     let setup = Setup::new();
     let repository = setup.open(usize::MAX);
     fs::remove_dir_all(&setup.path).unwrap();
-    assert!(repository.list("data").is_err() && repository.prune(true).is_err());
+    assert!(repository.list("data").is_err() && repository.prune(true, Span::new()).is_err());
     assert!(
         repository
             .backend

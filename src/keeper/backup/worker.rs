@@ -18,7 +18,7 @@ use super::archive::{self, Staged};
 use super::error::{Error, Result};
 use super::repository::{self, Access};
 use super::storage::{Directory, Storage};
-use super::{inbox, integrity, remote, restore, retry, s3};
+use super::{inbox, integrity, prune, remote, restore, retry, s3};
 use crate::host::{files, own_file};
 use crate::tree::IdMap;
 
@@ -103,8 +103,9 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
         (Job::Connect(_, password), _) => repository::connect(Arc::clone(&storage), password, true)
             .map(|(key, _)| Outcome::Key(key)),
         (Job::Backup(repository, sources), _) => {
-            archive::save_volumes(&access(repository), sources, order.staged.values())
-                .map(Outcome::Snapshots)
+            let access = &access(repository);
+            let save = || archive::save_volumes(access, sources, order.staged.values());
+            prune::guard(access, save).map(Outcome::Snapshots)
         }
         (Job::SaveState(repository, prefix, retention), _) => {
             let parts = inbox::parts(Path::new(STATE_DIRECTORY), prefix)?;
@@ -126,16 +127,8 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
         (Job::Verify(repository, volume), _) => {
             restore::verify(&access(repository), volume).map(done)
         }
-        // Backups report the loss. The data of incomplete snapshots may still be wanted.
-        (Job::Prune(repository) | Job::PruneInPlace(repository), _)
-            if integrity::is_marked(&access(repository))? =>
-        {
-            Ok(Outcome::Done)
-        }
-        (Job::Prune(repository), _) => access(repository).step(|it| it.prune(true).map(done)),
-        (Job::PruneInPlace(repository), _) => {
-            access(repository).step(|it| it.prune(false).map(done))
-        }
+        (Job::Prune(repository), _) => prune::run(&access(repository), true).map(done),
+        (Job::PruneInPlace(repository), _) => prune::run(&access(repository), false).map(done),
         (
             Job::Open(..)
             | Job::Restore(..)
