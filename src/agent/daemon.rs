@@ -48,6 +48,7 @@ pub fn run<A: Agent>(mut arguments: impl Iterator<Item = String>) -> io::Result<
         notifier,
         output: Output::open()?,
     };
+    (daemon.desired.iter_mut()).for_each(|it| A::restore(&mut it.configuration));
     daemon.run(&terminated, &notified);
     daemon.agent.iter_mut().for_each(A::terminate);
     // Dropping the agent could wait for its connections.
@@ -113,10 +114,14 @@ impl<A: Agent> Daemon<A> {
             if let Some(previous) = &self.desired {
                 new.configuration.fill_from(&previous.configuration);
             }
+            let saved =
+                A::IS_CONFIGURATION_BINDING.then(|| storage::save_or_remove(CONFIGURATION, &new));
             if let Some(agent) = &mut self.agent {
                 agent.configure(&new.configuration);
             }
-            let error = storage::save(CONFIGURATION, &new).err();
+            let error = saved
+                .unwrap_or_else(|| storage::save(CONFIGURATION, &new))
+                .err();
             self.error = error.map(|error| format!("cannot save its configuration: {error}"));
             self.desired = Some(new);
             self.ensure_started();

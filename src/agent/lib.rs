@@ -31,6 +31,8 @@ pub use crate::daemon::run;
 pub trait Agent: Sized {
     /// Its kind.
     const KIND: Kind;
+    /// Others rely on the configuration that it has applied, so it must never restart with an earlier one.
+    const IS_CONFIGURATION_BINDING: bool = false;
     /// The configuration that managers send.
     type Configuration: Partial + Serialize + DeserializeOwned;
     /// The status that it reports.
@@ -42,6 +44,9 @@ pub trait Agent: Sized {
         inherited: Inheritance,
         notifier: Notifier,
     ) -> io::Result<Self>;
+
+    /// Prepares the configuration that an earlier process has stored.
+    fn restore(_stored: &mut Self::Configuration) {}
 
     /// Applies a configuration. Also called while the agent drains.
     fn configure(&mut self, configuration: &Self::Configuration);

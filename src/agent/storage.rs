@@ -25,3 +25,28 @@ pub fn save(name: &str, value: &impl Serialize) -> io::Result<()> {
     fs::rename(new, name)?;
     File::open(".")?.sync_all()
 }
+
+/// The same, but a failure leaves no file instead of the old content. That also works on a full disk.
+pub fn save_or_remove(name: &str, value: &impl Serialize) -> io::Result<()> {
+    save(name, value).inspect_err(|_| {
+        // A disk that refuses this cannot restart a container either.
+        let _ = fs::remove_file(name).and_then(|()| File::open(".")?.sync_all());
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_that_cannot_be_replaced_is_kept_or_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let name = &directory.path().join("file").display().to_string();
+        save(name, &1).unwrap();
+        fs::create_dir(format!("{name}.new")).unwrap();
+        save(name, &2).unwrap_err();
+        assert_eq!(load(name), Some(1));
+        save_or_remove(name, &2).unwrap_err();
+        assert_eq!(load::<u8>(name), None);
+    }
+}

@@ -40,6 +40,8 @@ pub struct Keeper {
 
 impl Agent for Keeper {
     const KIND: Kind = Kind::Keeper;
+    /// A standby that forgot a seal would grant a lease after its copy was promoted.
+    const IS_CONFIGURATION_BINDING: bool = true;
     type Configuration = Configuration;
     type Status = Option<Status>;
 
@@ -84,6 +86,10 @@ impl Agent for Keeper {
             process::exit(1);
         })?;
         Ok(keeper)
+    }
+
+    fn restore(stored: &mut Configuration) {
+        stored.is_stored = true;
     }
 
     fn configure(&mut self, configuration: &Configuration) {

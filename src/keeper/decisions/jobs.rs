@@ -32,6 +32,19 @@ impl Jobs {
             .iter()
             .filter(|(_, job)| is_ready(configuration, job))
         {
+            // A backup could make superseded data the latest snapshot, and a prune could run beside a backup.
+            let is_unsafe = matches!(
+                job,
+                Job::Backup(..) | Job::SaveState(..) | Job::Prune(_) | Job::PruneInPlace(_)
+            );
+            if configuration.is_stored && is_unsafe {
+                let why = || {
+                    Some(Err(
+                        "the node's keeper was restarted meanwhile: try again".to_owned()
+                    ))
+                };
+                self.0.entry(id.clone()).or_insert_with(why);
+            }
             if !self.0.contains_key(id) {
                 self.0.insert(id.clone(), None);
                 started.push(Started {
@@ -117,6 +130,18 @@ mod tests {
             jobs.end(&configuration(Some(2)), started, Err(String::new()));
         }
         assert!(jobs.start_new(&configuration(Some(2))).is_empty());
+    }
+
+    #[test]
+    fn a_restarted_keeper_changes_no_repository_by_itself() {
+        let (mut jobs, mut stored) = (Jobs::default(), configuration(Some(1)));
+        stored.is_stored = true;
+        stored
+            .jobs
+            .insert("2".to_owned(), Job::Flush(Default::default()));
+        let started = Vec::from_iter(jobs.start_new(&stored).into_iter().map(|it| it.id));
+        assert_eq!(started, ["2"]);
+        assert!(matches!(jobs.results()["1"], Some(Err(_))));
     }
 
     #[test]

@@ -66,6 +66,9 @@ pub struct Configuration {
     /// previous configuration for them, and reports [`Status::installed`].
     #[serde(default)]
     pub unconfirmed: BTreeSet<String>,
+    /// The keeper has it from its disk, so the leader may have cancelled its jobs long ago.
+    #[serde(skip)]
+    pub is_stored: bool,
 }
 
 impl Partial for Configuration {
