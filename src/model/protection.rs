@@ -44,7 +44,7 @@ pub struct Protection {
 pub struct Findings {
     /// The problems of the snapshot and of the repository.
     pub problems: Vec<String>,
-    /// One of them is a failed trial restore, which is repeated after the next backup.
+    /// A trial restore has failed or is still needed. It follows the next backup, and no snapshot expires until it passes.
     pub has_failed_trial: bool,
 }
 

@@ -91,7 +91,13 @@ impl Protector {
             self.free_space(term, node, &repository).await;
         }
         let snapshots = snapshots_in(outcome?)?;
-        for keeper::Snapshot { volume, .. } in &snapshots {
+        self.check_current(&repository)?;
+        for snapshot in &snapshots {
+            // The steps below can take hours, and the next leader would not repeat them.
+            let volume = &snapshot.volume;
+            let known = record(&self.core.cluster(), volume)?;
+            let findings = backups::with_warnings(&known.protection.findings, snapshot);
+            self.record_findings(term, volume, findings).await?;
             self.commit_step(term, volume, ProtectionStep::BackedUp(began))
                 .await?;
         }
@@ -113,6 +119,9 @@ impl Protector {
             if volume == name {
                 failure = findings.problems.first().cloned();
             }
+            for problem in &findings.problems {
+                tracing::warn!(volume, problem, "a backup has a problem");
+            }
             self.record_findings(term, volume, findings).await?;
         }
         match failure.filter(|_| is_manual) {
@@ -123,15 +132,22 @@ impl Protector {
         }
     }
 
+    /// Fails if the cluster has another repository by now, about which a job's result says nothing.
+    fn check_current(&self, repository: &Repository) -> Result<(), Error> {
+        match self.open_repository()? == *repository {
+            true => Ok(()),
+            false => Err(Error::Conflict(
+                "the repository was changed meanwhile".to_owned(),
+            )),
+        }
+    }
+
     async fn record_findings(
         &self,
         term: &Term,
         volume: &str,
         findings: Findings,
     ) -> Result<(), Error> {
-        for problem in &findings.problems {
-            tracing::warn!(volume, problem, "a backup has a problem");
-        }
         let cluster = self.core.cluster();
         if record(&cluster, volume)?.protection.findings == findings
             || cluster.feature_level() < VOLUME_RECOVERY
@@ -159,6 +175,7 @@ impl Protector {
         self.core
             .run_on_keeper(term, node, Job::Verify(repository.clone(), name.to_owned()))
             .await?;
+        self.check_current(repository)?;
         self.commit_step(term, name, ProtectionStep::Verified).await
     }
 
@@ -234,6 +251,7 @@ impl Protector {
         self.files.write_to_volume(&host, &volume, parts).await?;
         let job = Job::SaveState(repository.clone(), prefix, backups::state_retention());
         self.core.run_on_keeper(term, node, job).await?;
+        self.check_current(repository)?;
         self.step_repository(term, RepositoryStep::StateSaved).await
     }
 

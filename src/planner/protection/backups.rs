@@ -8,11 +8,11 @@ use std::time::Duration;
 use api_compat::extensions::labels;
 use api_compat::volumes::create::check_local_name;
 use api_compat::volumes::protection::{BackupSchedule, Options};
-use flotilla_model::{NodeId, Realm, Volume, VolumeSpec};
+use flotilla_model::{Findings, NodeId, Realm, Volume, VolumeSpec};
 use flotilla_state::protection;
 use flotilla_switch_protocol::agent::{Kind, Secret};
 use flotilla_switch_protocol::keeper::{
-    Bucket, Consistency, Creation, Location, Retention, Source,
+    Bucket, Consistency, Creation, Location, Retention, Snapshot, Source,
 };
 use jiff::Timestamp;
 
@@ -98,13 +98,27 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
                 .map_or_else(|| consistency(&options), Consistency::Hook),
             check_interval: check_interval(&options),
             accepts_new_directory: false,
-            retention: options.keep.map(retention),
+            // The newer snapshots may all need the data that the trial could not read.
+            retention: (options.keep.map(retention))
+                .filter(|_| !volume.protection.findings.has_failed_trial),
             created_millis: volume.created.as_millisecond(),
             labels,
         };
         Some((name, source))
     };
     group.into_iter().filter_map(source).collect()
+}
+
+/// Adds what a new snapshot shows to the findings of the last backup, which stand until its trial and upkeep have ended.
+pub fn with_warnings(last: &Findings, snapshot: &Snapshot) -> Findings {
+    let new = snapshot
+        .warnings
+        .iter()
+        .filter(|it| !last.problems.contains(it));
+    Findings {
+        problems: last.problems.iter().chain(new).cloned().collect(),
+        has_failed_trial: last.has_failed_trial || snapshot.needs_trial,
+    }
 }
 
 /// Returns the retention of the cluster's state.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use flotilla_model::admin_api::Disk;
 use flotilla_model::disk::DiskStatus;
-use flotilla_model::{Resources, VolumeSpec};
+use flotilla_model::{Findings, Resources, VolumeSpec};
 use flotilla_state::monitoring::MonitoringStep;
 use flotilla_state::{Command, MoveReason, Reservation};
 use flotilla_switch_protocol::agent::PublicKey;
-use flotilla_switch_protocol::keeper::{Location, PrimaryStatus};
+use flotilla_switch_protocol::keeper::{Location, PrimaryStatus, Snapshot};
 use jiff::Timestamp;
 
 use super::*;
@@ -232,6 +232,36 @@ fn a_backup_is_slow_once_the_next_one_is_due() {
         let is_slow = backups::is_slow(&volume, running, began + running);
         assert_eq!(is_slow, expected, "{schedule} after {minutes} minutes");
     }
+}
+
+#[test]
+fn no_snapshot_expires_until_a_needed_trial_has_passed() {
+    let mut world = world("wait");
+    let expires = |world: &World| {
+        world.view(|view| {
+            backups::sources(view, volume(world))["data"]
+                .retention
+                .is_some()
+        })
+    };
+    assert!(expires(&world));
+    let snapshot = Snapshot {
+        id: String::new(),
+        volume: "data".to_owned(),
+        time_millis: 0,
+        bytes: 0,
+        added_bytes: 0,
+        warnings: vec!["lost data".to_owned()],
+        needs_trial: true,
+    };
+    let findings = backups::with_warnings(&Findings::default(), &snapshot);
+    assert_eq!(
+        backups::with_warnings(&findings, &snapshot).problems,
+        snapshot.warnings
+    );
+    let (name, step) = ("data".to_owned(), ProtectionStep::Found(findings));
+    world.apply(Command::ProtectVolume { name, step });
+    assert!(!expires(&world));
 }
 
 #[test]
