@@ -28,6 +28,8 @@ const MAX_OVERRUN: u32 = 4;
 const BYTES_PER_SECOND: f64 = 4e9;
 /// The limit for freezing the containers that a stop leaves running.
 const STOP_BUDGET: Duration = Duration::from_secs(3600);
+/// The claim that stops take turns on.
+const STOPS: &str = "stops";
 /// Less than the watchdog waits beyond a budget.
 const TIMER_TOLERANCE: Duration = Duration::from_millis(50);
 
@@ -186,6 +188,8 @@ fn with_stop(context: &Context, stages: &mut Stages, held: &mut Duration) -> Res
     if progress.is_quiet {
         return Ok(progress.capture);
     }
+    // The stop of another group must not begin before these containers run again.
+    let _turn = context.stages.take([STOPS.to_owned()]);
     let (writers, started) = (host.writers(stages.keys())?, clock::monotonic());
     let capture = host.stops.during(&writers, || {
         let restarted = host.writers(stages.keys())?;
@@ -208,7 +212,7 @@ fn frozen_pass(
 ) -> Result<Capture> {
     let reason = &Reason::copy(budget);
     let (finished, waiting) = sync_channel::<()>(0);
-    let started = clock::monotonic();
+    let (started, since) = (clock::monotonic(), clock::wall());
     let (result, is_late) = thread::scope(|scope| {
         let timer = thread::Builder::new().spawn_scoped(scope, move || {
             let is_late = waiting.recv_timeout(budget) == Err(RecvTimeoutError::Timeout);
@@ -239,8 +243,17 @@ fn frozen_pass(
             budget,
         });
     }
+    // A container may have both started and ended during the pass.
+    let mounted = host
+        .engine
+        .mounted_for_writing(stages.keys(), since..since + pause)?;
     let now = host.writers(stages.keys())?;
-    if !stayed_frozen || now.iter().any(|it| !writers.contains(it)) {
+    if !stayed_frozen
+        || now.iter().any(|it| !writers.contains(it))
+        || mounted
+            .iter()
+            .any(|id| writers.iter().all(|it| it.id != *id))
+    {
         return Err(Error::WritersChanged);
     }
     Ok(Capture {

@@ -46,8 +46,16 @@ fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
             // Another thread may be starting them.
             context.host.stops.wait();
             for name in volumes {
-                if context.host.volume(name)?.is_replaced {
+                let volume = context.host.volume(name)?;
+                if volume.is_replaced {
                     return Err(Error::ReplacedDirectory(name.clone()));
+                }
+                let primary = context.configuration().primaries.get(name).cloned();
+                if primary
+                    .and_then(|it| it.identity)
+                    .is_some_and(|it| it != volume.identity)
+                {
+                    return Err(Error::Recreated(name.clone()));
                 }
             }
             Ok(Outcome::Done)

@@ -22,6 +22,8 @@ pub struct Leases {
     holders: Holders,
     /// For each volume, the result of the last request to its standby.
     contacts: BTreeMap<String, Result<(), String>>,
+    /// The volumes with a writer that cannot be frozen, each with the reason.
+    obstacles: BTreeMap<String, String>,
 }
 
 /// What a node must do about a volume that has a lease.
@@ -56,7 +58,7 @@ impl Leases {
                 .into_iter()
                 .map(holder)
                 .collect(),
-            contacts: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -107,7 +109,8 @@ impl Leases {
     /// Returns the requests to send to a standby node.
     pub fn requests(&self, configuration: &Configuration, node: &str) -> Vec<Request> {
         let primaries = configuration.primaries.iter();
-        let own = primaries.filter(|(_, it)| it.standby == node);
+        let own = primaries
+            .filter(|(name, it)| it.standby == node && !self.obstacles.contains_key(*name));
         own.map(|(name, it)| (name.clone(), it.pairing, self.obeyed(configuration, name)))
             .collect()
     }
@@ -148,8 +151,24 @@ impl Leases {
         }
     }
 
+    /// Records why a volume's writers cannot be frozen. Its lease is then not renewed, so the leader ends the epoch, and
+    /// does not rely on the next one.
+    pub fn set_obstacle(&mut self, volume: &str, why: Option<String>) {
+        match why {
+            Some(why) => {
+                self.contacts.insert(
+                    volume.to_owned(),
+                    Err(format!("it cannot be fenced: {why}")),
+                );
+                self.obstacles.insert(volume.to_owned(), why)
+            }
+            None => self.obstacles.remove(volume),
+        };
+    }
+
     /// Gives up a lease.
     pub fn release(&mut self, volume: &str) {
+        self.obstacles.remove(volume);
         self.holders.remove(volume);
     }
 
@@ -193,6 +212,17 @@ mod tests {
 
     fn is_frozen(leases: &Leases, second: u64) -> bool {
         leases.expired(&primary(), at(second)).contains("data")
+    }
+
+    #[test]
+    fn no_lease_is_requested_while_a_writer_cannot_be_frozen() {
+        let mut leases = Leases::default();
+        exchange(&mut leases, 0, true, &Ok(()));
+        leases.set_obstacle("data", Some("no cgroup".to_owned()));
+        assert_eq!(leases.requests(&primary(), "b"), []);
+        assert!(matches!(leases.contact("data"), Some(Err(_))));
+        leases.set_obstacle("data", None);
+        assert_eq!(leases.requests(&primary(), "b").len(), 1);
     }
 
     #[test]

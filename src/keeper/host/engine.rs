@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -113,9 +114,31 @@ impl Engine {
         Ok(name.map(|it| it.trim_start_matches('/').to_owned()))
     }
 
+    /// Returns the containers that have mounted any of the volumes for writing in a past period, since 1970.
+    pub(crate) fn mounted_for_writing<'a>(
+        &self,
+        volumes: impl Iterator<Item = &'a String>,
+        period: Range<Duration>,
+    ) -> Result<Vec<String>, Error> {
+        let volumes = Vec::from_iter(volumes);
+        let filters = encode(&json!({"type": ["volume"], "event": ["mount"]}));
+        let [since, until] = [period.start, period.end]
+            .map(|it| format!("{}.{:09}", it.as_secs(), it.subsec_nanos()));
+        let target = format!("/events?since={since}&until={until}&filters={filters}");
+        let (events, mut containers) = (self.send("GET", &target, None, TIMEOUT)?, Vec::new());
+        for event in serde_json::Deserializer::from_reader(events).into_iter::<Value>() {
+            let actor = &event?["Actor"];
+            if volumes.iter().any(|it| actor["ID"] == **it)
+                && actor["Attributes"]["read/write"] == "true"
+            {
+                containers.extend(actor["Attributes"]["container"].as_str().map(str::to_owned));
+            }
+        }
+        Ok(containers)
+    }
+
     fn list_users(&self, volume: &str) -> Result<Vec<Value>, Error> {
-        let filters = json!({"volume": [volume]}).to_string();
-        let filters = String::from_iter(filters.bytes().map(|byte| format!("%{byte:02x}")));
+        let filters = encode(&json!({"volume": [volume]}));
         let listed = self.json("GET", &format!("/containers/json?filters={filters}"), None)?;
         Ok(serde_json::from_value(listed)?)
     }
@@ -209,6 +232,16 @@ impl Engine {
                 .to_owned(),
         })
     }
+}
+
+/// Encodes the filters of a query.
+fn encode(filters: &Value) -> String {
+    String::from_iter(
+        filters
+            .to_string()
+            .bytes()
+            .map(|byte| format!("%{byte:02x}")),
+    )
 }
 
 fn optional(result: Result<Value, Error>) -> Result<Option<Value>, Error> {

@@ -135,7 +135,16 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
     if duty == Duty::Release {
         return fence.release(volume);
     }
-    let writers = context.host.writers_of(volume, &fence.writers_of(volume))?;
+    let writers =
+        (context.host.writers_of(volume, &fence.writers_of(volume))).inspect_err(|error| {
+            if matches!(error, Error::NoCgroup(_)) {
+                fence
+                    .leases
+                    .lock()
+                    .set_obstacle(volume, Some(error.to_string()));
+            }
+        })?;
+    fence.leases.lock().set_obstacle(volume, None);
     let known = (fence.writers.lock()).insert(volume.to_owned(), writers.clone());
     if known.as_ref() != Some(&writers) {
         context.host.freezer.announce_writers(volume, &writers);

@@ -71,25 +71,27 @@ fn compare(store: &Store, volume: &str, is_wanted: &dyn Fn() -> bool) -> Result<
         let (manifest, tree) = (intact_manifest(&held), held.tree());
         fs::create_dir_all(&tree)?;
         drop(held);
-        let faults = audit(
-            manifest.unwrap_or_default(),
-            &tree,
-            suspects.as_ref(),
-            is_wanted,
-        )?;
+        // Without it, a pass would not look into directories, and so suspect nothing in them.
+        let Some(manifest) = manifest else {
+            continue;
+        };
+        let faults = audit(manifest, (&tree, store.ids), suspects.as_ref(), is_wanted)?;
         if suspects.insert(faults).is_empty() {
             break;
         }
     }
     let held = store.hold(volume)?;
     // Without a manifest, all files are unexpected, and are sent again.
-    let (manifest, has_manifest) = (
-        || intact_manifest(&held).unwrap_or_default(),
-        intact_manifest(&held).is_some(),
-    );
+    let manifest = intact_manifest(&held);
+    let has_manifest = manifest.is_some();
     let faults = match suspects.as_ref().is_some_and(Faults::is_empty) && has_manifest {
         true => Faults::new(),
-        false => audit(manifest(), &held.tree(), suspects.as_ref(), is_wanted)?,
+        false => audit(
+            manifest.unwrap_or_default(),
+            (&held.tree(), store.ids),
+            suspects.as_ref(),
+            is_wanted,
+        )?,
     };
     let why = match faults.keys().next() {
         _ if !has_manifest => "its manifest is damaged".to_owned(),
@@ -100,7 +102,10 @@ fn compare(store: &Store, volume: &str, is_wanted: &dyn Fn() -> bool) -> Result<
         Some(path) if faults.len() == 1 => format!("{path} differs"),
         Some(path) => format!("{path} and {} other files differ", faults.len() - 1),
     };
-    let digest = correct(manifest(), held.next_manifest()?, &faults)?;
+    let manifest = has_manifest
+        .then(|| Reader::open(&held.manifest()))
+        .transpose()?;
+    let digest = correct(manifest.unwrap_or_default(), held.next_manifest()?, &faults)?;
     held.replace_manifest(digest, Health::damaged(why.clone()))?;
     let volume = volume.to_owned();
     Err(Error::DamagedCopy { volume, why })

@@ -52,7 +52,7 @@ type Commit = BTreeMap<String, Generation>;
 /// The copies of a node.
 pub(crate) struct Store {
     directory: PathBuf,
-    ids: IdMap,
+    pub(super) ids: IdMap,
     /// Each copy on disk, with its last committed generation.
     generations: Mutex<BTreeMap<String, Option<Generation>>>,
     claims: Claims,
@@ -363,13 +363,18 @@ impl Store {
     }
 }
 
-/// Returns true if an error shows that a copy or its journal is not what was written.
+/// Returns true if an error shows that a copy or its journal is not what was written, or does not suit the file system.
 fn is_damage(error: &io::Error) -> bool {
-    use io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
+    use io::ErrorKind::{
+        FileTooLarge, InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof,
+    };
     matches!(
         error.kind(),
-        NotFound | NotADirectory | IsADirectory | InvalidData | UnexpectedEof
-    ) || matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NXIO))
+        NotFound | NotADirectory | IsADirectory | InvalidData | UnexpectedEof | FileTooLarge
+    ) || matches!(
+        Errno::from_io_error(error),
+        Some(Errno::LOOP | Errno::NXIO | Errno::IO)
+    )
 }
 
 /// A complete copy that nothing else uses.

@@ -362,7 +362,7 @@ fn a_released_copy_is_complete_and_can_be_promoted() {
     );
     for archive in [fixture, "standby.tar"] {
         let mut tar = std::process::Command::new("tar");
-        tar.args(["--no-same-owner", "-xf", archive]);
+        tar.args(["--numeric-owner", "-xpf", archive]);
         assert!(tar.current_dir(&directory).status().unwrap().success());
     }
     let store = Store::open(directory.path().to_owned(), IdMap::default()).unwrap();
@@ -376,7 +376,9 @@ fn a_released_copy_is_complete_and_can_be_promoted() {
             .verified,
         None
     );
-    scrub(&store, "data", &|| true).unwrap();
+    // Only root can unpack the owners, which a scrub compares.
+    let is_root = rustix::process::geteuid().is_root();
+    assert_eq!(scrub(&store, "data", &|| true).is_ok(), is_root);
     let numbers = String::from_iter((1..=20_000).map(|number| format!("{number}\n")));
     let promoted = store.consume("data", pairing, |copy| {
         for name in ["a/numbers", "hard", "soft"] {

@@ -4,10 +4,12 @@ use std::io;
 use std::os::fd::BorrowedFd;
 
 use rustix::fs::{
-    self, AtFlags, Gid, Mode, Stat, Timespec, Timestamps, UTIME_OMIT, Uid, XattrFlags,
+    self, AtFlags, FileType, Gid, Mode, Stat, Timespec, Timestamps, UTIME_OMIT, Uid, XattrFlags,
 };
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+
+use super::frame;
 
 /// Each host's policy assigns this one.
 const SELINUX: &[u8] = b"security.selinux";
@@ -73,7 +75,17 @@ impl Attributes {
             }
         }
         for (name, value) in &self.extended {
-            fs::fsetxattr(file, &**name, value, XattrFlags::empty())?;
+            fs::fsetxattr(file, &**name, value, XattrFlags::empty()).map_err(
+                |error| match error {
+                    Errno::NOTSUP | Errno::TOOBIG | Errno::RANGE | Errno::NOSPC => {
+                        let name = String::from_utf8_lossy(name);
+                        frame::invalid(format!(
+                            "the file system cannot store the attribute {name}: {error}"
+                        ))
+                    }
+                    _ => error.into(),
+                },
+            )?;
         }
         fs::fchmod(file, Mode::from_raw_mode(self.permissions))?;
         Ok(fs::futimens(file, &times(self.modified))?)
@@ -84,6 +96,35 @@ impl Attributes {
         let ((user, group), flags) = (self.owner(ids), AtFlags::SYMLINK_NOFOLLOW);
         fs::chownat(at, name, user, group, flags)?;
         Ok(fs::utimensat(at, name, &times(self.modified), flags)?)
+    }
+
+    /// Returns true if an entry has them. Times are left out, because file systems round them. So are the values of
+    /// extended attributes other than users', because the kernel adds and rewrites some.
+    pub(super) fn are_applied(
+        &self,
+        stat: &Stat,
+        file: Option<BorrowedFd<'_>>,
+        ids: IdMap,
+    ) -> bool {
+        let Ok(found) = Self::read(stat, file, ids) else {
+            return false;
+        };
+        let of_users = |it: &Self| {
+            Vec::from_iter(
+                it.extended
+                    .iter()
+                    .filter(|it| it.0.starts_with(b"user."))
+                    .cloned(),
+            )
+        };
+        let has = |(name, _): &(Vec<u8>, _)| found.extended.iter().any(|it| it.0 == *name);
+        let (user, group) = self.owner(ids);
+        user.is_none_or(|it| it.as_raw() == stat.st_uid)
+            && group.is_none_or(|it| it.as_raw() == stat.st_gid)
+            && (found.permissions == self.permissions
+                || FileType::from_raw_mode(stat.st_mode).is_symlink())
+            && of_users(&found) == of_users(self)
+            && self.extended.iter().all(has)
     }
 
     fn owner(&self, ids: IdMap) -> (Option<Uid>, Option<Gid>) {

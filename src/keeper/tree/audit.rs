@@ -1,4 +1,4 @@
-//! Compares a copy on disk with its manifest: names, kinds, sizes and content.
+//! Compares a copy on disk with its manifest: names, kinds, attributes, sizes and content.
 //!
 //! **Invariant**: the difference from a [corrected](correct) manifest repairs every fault.
 
@@ -15,7 +15,9 @@ use rustix::io::Errno;
 use super::directory::{names, open};
 use super::manifest::{Digest, Reader, Source, Writer};
 use super::writeback::Writeback;
-use super::{Attributes, BLOCK_BYTES, Block, Entry, Kind, Tree, TreePath, length_of, offset_of};
+use super::{
+    Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Tree, TreePath, length_of, offset_of,
+};
 
 /// The entries that differ from the manifest.
 pub(crate) type Faults = BTreeMap<TreePath, Fault>;
@@ -24,7 +26,7 @@ pub(crate) type Faults = BTreeMap<TreePath, Fault>;
 pub(crate) enum Fault {
     /// It is missing, unexpected, unreadable or of another kind.
     Entry,
-    /// These blocks of the file differ, or cannot be read.
+    /// These blocks of the file differ, or cannot be read. With none, only the entry's attributes differ.
     Blocks(BTreeSet<u64>),
 }
 
@@ -32,6 +34,9 @@ struct Audit<'a> {
     manifest: Reader,
     /// Finds the first names of hard links.
     tree: Tree,
+    ids: IdMap,
+    /// The inodes of the files with several names.
+    linked: BTreeSet<u64>,
     suspects: Option<&'a Faults>,
     is_wanted: &'a dyn Fn() -> bool,
     faults: Faults,
@@ -40,19 +45,23 @@ struct Audit<'a> {
 /// Returns the faults of a tree. With `suspects`, only their content is read. Fails once `is_wanted` returns false.
 pub(crate) fn audit(
     manifest: Reader,
-    root: &Path,
+    (root, ids): (&Path, IdMap),
     suspects: Option<&Faults>,
     is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<Faults> {
     let mut audit = Audit {
         manifest,
         tree: Tree::open(root)?,
+        ids,
+        linked: BTreeSet::new(),
         suspects,
         is_wanted,
         faults: Faults::new(),
     };
     let (root, path) = (File::open(root)?, TreePath::default());
-    audit.manifest.entry_if(|it| it.path == path)?;
+    if let Some((entry, _)) = audit.manifest.entry_if(|it| it.path == path)? {
+        audit.check_attributes(&entry, &fs::fstat(&root)?, Some(root.as_fd()));
+    }
     for name in names(root.as_fd())? {
         audit.visit(root.as_fd(), name.to_bytes(), path.join(name.to_bytes()))?;
     }
@@ -69,9 +78,11 @@ pub(crate) fn correct(mut old: Reader, mut new: Writer, faults: &Faults) -> io::
         while let Some((path, _)) = rest.next_if(|(path, _)| is_before(path)) {
             new.entry(&placeholder(path), source)?;
         }
-        let Some(entry) = next else {
+        let Some(mut entry) = next else {
             return new.finish();
         };
+        // An update that was cut short leaves wrong times too, so all attributes are sent again.
+        entry.attributes.modified = (i64::MIN, 0);
         let own = rest
             .next_if(|(path, _)| **path == entry.path)
             .map(|(_, it)| it);
@@ -144,6 +155,7 @@ impl Audit<'_> {
                 else {
                     return Ok(false);
                 };
+                self.check_attributes(entry, stat, Some(directory.as_fd()));
                 for name in names.iter().map(|it| it.to_bytes()) {
                     self.visit(directory.as_fd(), name, entry.path.join(name))?;
                 }
@@ -153,6 +165,10 @@ impl Audit<'_> {
                 let Ok(file) = open(at, name, OFlags::RDONLY) else {
                     return Ok(false);
                 };
+                if stat.st_nlink > 1 && !self.linked.insert(stat.st_ino) {
+                    return Ok(false);
+                }
+                self.check_attributes(entry, stat, Some(file.as_fd()));
                 let mut blocks = self.faulty_blocks(&file.into(), &entry.path, size)?;
                 if stat.st_size as u64 != size {
                     blocks.insert(size.saturating_sub(1) / BLOCK_BYTES as u64);
@@ -170,13 +186,22 @@ impl Audit<'_> {
                 first.is_some_and(|it| it.st_ino == stat.st_ino)
             }
             (Kind::Symlink(target), FileType::Symlink) => {
+                self.check_attributes(entry, stat, None);
                 fs::readlinkat(at, name, Vec::new()).is_ok_and(|it| it.as_bytes() == target)
             }
             (&Kind::Special { file_type, device }, found) => {
+                self.check_attributes(entry, stat, None);
                 (file_type, device) == (found.as_raw_mode(), stat.st_rdev)
             }
             _ => false,
         })
+    }
+
+    fn check_attributes(&mut self, entry: &Entry, stat: &Stat, file: Option<BorrowedFd<'_>>) {
+        if !entry.attributes.are_applied(stat, file, self.ids) {
+            self.faults
+                .insert(entry.path.clone(), Fault::Blocks(BTreeSet::new()));
+        }
     }
 
     fn faulty_blocks(

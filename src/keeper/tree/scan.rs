@@ -212,8 +212,14 @@ impl Scan<'_> {
         name: &[u8],
         path: &TreePath,
     ) -> io::Result<Option<(Stat, Kind)>> {
-        let Some(stat) = unless_gone(fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW))? else {
-            return Ok(None);
+        let stat = || fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW);
+        let stat = match unless_gone(stat())? {
+            Some(stat) => stat,
+            // A damaged directory lists names that it cannot look up. They must not count as deleted.
+            None if self.pass.is_paused && names(at)?.iter().any(|it| it.to_bytes() == name) => {
+                stat()?
+            }
+            None => return Ok(None),
         };
         let file = Kind::File {
             size: stat.st_size as u64,
@@ -403,10 +409,19 @@ fn read_blocks(
 
 /// Opens the entry that `stat` describes. Returns `None` if its name now refers to another one.
 fn reopen(at: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> io::Result<Option<File>> {
-    let Some(file) = unless_gone(open(at, name, OFlags::RDONLY))? else {
+    let identity = |it: &Stat| (it.st_ino, FileType::from_raw_mode(it.st_mode));
+    let opened = open(at, name, OFlags::RDONLY);
+    let is_unchanged = || {
+        let now = fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW);
+        now.is_ok_and(|it| stamp(&it) == stamp(stat) && identity(&it) == identity(stat))
+    };
+    let file = match opened {
+        Err(_) if is_unchanged() => Some(open(at, name, OFlags::RDONLY)?),
+        opened => unless_gone(opened)?,
+    };
+    let Some(file) = file else {
         return Ok(None);
     };
-    let identity = |it: &Stat| (it.st_ino, FileType::from_raw_mode(it.st_mode));
     Ok((identity(&fs::fstat(&file)?) == identity(stat)).then(|| file.into()))
 }
 

@@ -58,11 +58,14 @@ pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     all
 }
 
-/// The same without attributes: only the type and the content.
+/// The same without times.
 pub(crate) fn content(root: &Path) -> BTreeMap<PathBuf, String> {
     let essentials = |(path, text): (PathBuf, String)| {
-        let kind = fs::symlink_metadata(root.join(&path)).unwrap().mode() >> 12;
-        (path, format!("{kind} {}", text.rsplit(' ').next().unwrap()))
+        let time = fs::symlink_metadata(root.join(&path))
+            .unwrap()
+            .modified()
+            .unwrap();
+        (path, text.replace(&format!("{time:?}"), ""))
     };
     describe(root).into_iter().map(essentials).collect()
 }
