@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, Subject, spawn};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::host::watchdog::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::store::Store;
@@ -76,6 +76,7 @@ impl Agent for Keeper {
                     rounds: Mutex::default(),
                     unsent: Mutex::default(),
                     jobs: Mutex::default(),
+                    unconfirmed: Mutex::default(),
                     store: OnceLock::new(),
                     stages: Default::default(),
                 };
@@ -104,6 +105,8 @@ impl Agent for Keeper {
         let is_recovering = context.is_recovering.load(Ordering::SeqCst);
         let (leases, fenced) = (context.fence.leases(), context.host.freezer.fenced());
         let rounds = context.rounds.lock().clone();
+        let mut unconfirmed = context.unconfirmed.lock().clone();
+        unconfirmed.retain(|it, _| configuration.unconfirmed.contains(it));
         // Without the store, an empty status would look like that of an idle keeper.
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
@@ -119,8 +122,11 @@ impl Agent for Keeper {
                 context.grants.status(&configuration, store.generations())
             }),
             installed: store.map_or_else(Default::default, |_| {
-                install::last_installed(&configuration.unconfirmed)
+                install::last_installed(&unconfirmed.keys().cloned().collect())
             }),
+            identities: (unconfirmed.into_iter())
+                .filter_map(|(name, it)| Some((name, it?)))
+                .collect(),
             jobs: context.jobs.lock().results().clone(),
         })
     }
@@ -166,6 +172,7 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
 fn clean_up(context: &Context) {
     loop {
         rounds::check_identities(context);
+        identify_unconfirmed(context);
         let resumed = context.resume_writers();
         let result = resumed.and(context.store().and_then(|store| {
             store
@@ -175,6 +182,20 @@ fn clean_up(context: &Context) {
         context.report(Subject::Cleanup, result);
         thread::sleep(CLEANUP_INTERVAL);
     }
+}
+
+fn identify_unconfirmed(context: &Context) {
+    let identify = |name: &String| match context.host.volume(name) {
+        Err(Error::Engine(_)) => None,
+        found => Some((name.clone(), found.ok().map(|it| it.identity))),
+    };
+    let found = context
+        .configuration()
+        .unconfirmed
+        .iter()
+        .filter_map(identify)
+        .collect();
+    *context.unconfirmed.lock() = found;
 }
 
 /// Deletes the copies and stages that are no longer needed.

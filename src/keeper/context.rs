@@ -37,6 +37,8 @@ pub(crate) struct Context {
     /// The captures that their standbys have not accepted.
     pub(crate) unsent: Mutex<Vec<Captured>>,
     pub(crate) jobs: Mutex<Jobs>,
+    /// The unconfirmed volumes that have been looked for, each with its identity if it was found.
+    pub(crate) unconfirmed: Mutex<BTreeMap<String, Option<String>>>,
     pub(crate) store: OnceLock<Store>,
     /// The stages in use, by path in the keeper's volume.
     pub(crate) stages: Claims,

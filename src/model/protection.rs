@@ -56,6 +56,9 @@ pub enum Hold {
     Lost {
         /// The name of the node that had it.
         node: String,
+        /// A restore has begun, so a volume of its name on that node may be an empty one.
+        #[serde(default)]
+        is_restoring: bool,
     },
     /// Its record comes from a backup of the managers, and it may have moved since.
     Unconfirmed {

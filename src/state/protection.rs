@@ -73,12 +73,17 @@ pub enum ProtectionStep {
     Verified,
     /// Replaces [`Protection::findings`].
     Found(Findings),
+    /// A restore is about to create a lost volume.
+    BeginRestore,
 }
 
 impl ProtectionStep {
     /// Returns true if the step needs the feature level [`VOLUME_RECOVERY`].
     pub(super) const fn needs_volume_recovery(&self) -> bool {
-        matches!(self, Self::AddLabels { .. } | Self::Found(_))
+        matches!(
+            self,
+            Self::AddLabels { .. } | Self::Found(_) | Self::BeginRestore
+        )
     }
 }
 
@@ -98,6 +103,14 @@ pub enum RepositoryStep {
 pub fn volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
     let names = cluster.index.protected_volumes.iter();
     names.filter_map(|name| cluster.volumes.get(name))
+}
+
+/// Returns a volume on this node whose standby is not confirmed to be off.
+pub fn with_usable_standby(cluster: &Cluster, node: NodeId) -> Option<String> {
+    let is_usable = |it: Standby| cluster.node(it.node).is_some_and(|it| !it.confirmed_lost);
+    let mut own = cluster.volumes_on(node).filter(|it| it.primary().is_some());
+    let found = own.find(|it| it.protection.standby.is_some_and(is_usable));
+    found.map(|it| it.spec.name.clone())
 }
 
 /// Returns the standby of a volume.
@@ -199,6 +212,11 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         ProtectionStep::BackedUp(at) => own.backed_up = own.backed_up.max(Some(at)),
         ProtectionStep::Verified => own.verified = Some(cluster.now),
         ProtectionStep::Found(findings) => own.findings = findings,
+        ProtectionStep::BeginRestore => {
+            if let Some(flotilla_model::Hold::Lost { is_restoring, .. }) = &mut own.hold {
+                *is_restoring = true;
+            }
+        }
     }
 }
 

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{
-    Hold, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
+    Hold, Node, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
 };
 use serde::{Deserialize, Serialize};
 
@@ -34,12 +34,24 @@ pub struct Whereabouts {
     pub outdated: BTreeSet<NodeId>,
 }
 
+impl Whereabouts {
+    /// Returns the whereabouts of data that has no copies.
+    pub const fn on(node: NodeId) -> Self {
+        Self {
+            node,
+            installed: None,
+            copy: None,
+            outdated: BTreeSet::new(),
+        }
+    }
+}
+
 /// Fails if a volume is held.
 pub fn check(cluster: &Cluster, realm: Realm, name: &str) -> Result<(), Refusal> {
     let (record, volume) = (cluster.volume(realm, name), || name.to_owned());
     match record.and_then(|it| it.protection.hold.as_ref()) {
         None => Ok(()),
-        Some(Hold::Lost { node }) => Err(Refusal::VolumeLost {
+        Some(Hold::Lost { node, .. }) => Err(Refusal::VolumeLost {
             volume: volume(),
             node: node.clone(),
         }),
@@ -70,6 +82,7 @@ pub fn hold_recovered(cluster: &mut Cluster) {
         .nodes()
         .flat_map(|it| deferred::deferred_volumes_on(cluster, it.id));
     names.extend(sources.map(str::to_owned));
+    let mut is_any_held = false;
     for name in names {
         let volume = cluster.volume(Realm::DEFAULT, &name);
         let is_in_doubt =
@@ -82,6 +95,15 @@ pub fn hold_recovered(cluster: &mut Cluster) {
         let since = pairing.unwrap_or_else(|| protection::next_number(cluster, own));
         own.hold = Some(Hold::Unconfirmed { since });
         cluster.put_volume(volume);
+        is_any_held = true;
+    }
+    // A node that was off may have returned since, and may have taken a volume over.
+    let off = cluster
+        .nodes()
+        .filter(|it| is_any_held && it.confirmed_lost);
+    for mut node in Vec::from_iter(off.map(|it| Node::clone(it))) {
+        node.confirmed_lost = false;
+        cluster.put_node(node);
     }
 }
 
@@ -95,7 +117,10 @@ pub(super) fn lost(volume: &Volume, node: String) -> Volume {
             standby: None,
             identity: None,
             installing: None,
-            hold: Some(Hold::Lost { node }),
+            hold: Some(Hold::Lost {
+                node,
+                is_restoring: false,
+            }),
             ..volume.protection.clone()
         },
         ..volume.clone()
@@ -116,6 +141,20 @@ pub(super) fn lose(cluster: &mut Cluster, name: String, node: NodeId) -> Result<
         cluster.put_volume(lost(volume, cluster.node_label(node)));
     }
     Ok(Change::Volume(name))
+}
+
+/// Takes a user's word that an unconfirmed volume has its data on another node than the recorded one.
+pub(super) fn choose(cluster: &mut Cluster, name: &str, node: NodeId) -> Result<(), Refusal> {
+    let is_elsewhere = |it: &Volume| {
+        it.protection.hold.is_some() && it.location.bound().is_some_and(|it| it != node)
+    };
+    if cluster
+        .volume(Realm::DEFAULT, name)
+        .is_some_and(|it| is_elsewhere(it))
+    {
+        locate(cluster, name.to_owned(), &Whereabouts::on(node))?;
+    }
+    Ok(())
 }
 
 pub(super) fn locate(

@@ -55,6 +55,10 @@ pub(super) fn add_volume(
     }
     if let Some(node) = on {
         nodes::expect_node(cluster, node)?;
+        let record = cluster.volume(realm, &name);
+        if record.is_some_and(|it| it.spec.driver == spec.driver) {
+            crate::volume_holds::choose(cluster, &name, node)?;
+        }
         check_placeable(cluster, realm, &name, node)?;
     }
     let before = cluster.volume(realm, &name);

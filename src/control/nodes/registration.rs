@@ -30,6 +30,8 @@ const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a removal waits for the nodes to report on held volumes.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a node that is about to be removed with the original of a standby copy.
+const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
@@ -144,6 +146,7 @@ impl Nodes {
                 .until_state(|it| volume_holds::check_node(it, node).is_ok());
             let _ = tokio::time::timeout(HOLD_TIMEOUT, located).await;
         }
+        self.check_no_last_copy(node).await?;
         let _joining = self.membership_lock.lock().await;
         let host = self.core.fleet.host(&node).filter(|host| host.is_up());
         let agents = self.core.view(|view| {
@@ -175,6 +178,19 @@ impl Nodes {
         }
         self.core.fleet.remove(&node).await;
         Ok(())
+    }
+
+    /// Fails if a node has just fallen silent, and its removal would give up a standby copy. The state refuses that only
+    /// once the node is marked down.
+    async fn check_no_last_copy(&self, node: NodeId) -> Result<(), Error> {
+        let volume = flotilla_state::protection::with_usable_standby(&self.core.cluster(), node);
+        let Some((volume, host)) = volume.zip(self.core.fleet.host(&node)) else {
+            return Ok(());
+        };
+        match host.within(LAST_COPY_TIMEOUT, host.list_volumes()).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::Refused(Refusal::LastCopy { volume })),
+        }
     }
 
     /// Stops contacting a configured engine that has not joined. It stays excluded until an operator adds it.

@@ -293,6 +293,10 @@ impl Protector {
                 overwrite: target.overwrite,
             },
         };
+        if record(&self.core.cluster(), &target.name).is_ok_and(|it| it.protection.hold.is_some()) {
+            self.commit_step(term, &target.name, ProtectionStep::BeginRestore)
+                .await?;
+        }
         self.core
             .run_on_keeper(term, target.node, Job::Install(installation))
             .await?;

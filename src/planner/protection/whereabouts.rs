@@ -5,14 +5,16 @@
 //!
 //! **Invariant**: nothing is decided while a node that may have newer data is silent, unless it is confirmed to be off.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use flotilla_model::inventory::Node;
 use flotilla_model::{Hold, NodeId, Volume};
 use flotilla_state::superseded::is_superseded_volume;
 use flotilla_state::volume_holds::{self, Whereabouts};
 use flotilla_switch_protocol::keeper::CopyStatus;
 
 use super::{Statuses, has_keeper};
+use crate::requests::volumes::lookup::Found;
 use crate::view::{View, volumes};
 
 /// Returns where a volume's data is, or why that is not known. `None` if the volume is not held.
@@ -23,12 +25,14 @@ pub fn find(
 ) -> Option<Result<Whereabouts, String>> {
     let name = &volume.spec.name;
     Some(match volume.protection.hold.as_ref()? {
-        Hold::Lost { node } => {
-            let mut holders = volumes::volume_holders(view, name).into_iter();
-            match holders.find(|it| it.info.name.as_str() == node && view.is_observable(it.info.id))
-            {
-                Some(back) => Ok(on(back.info.id)),
-                None => Err(volume_holds::check(view.cluster, volume.realm, name)
+        Hold::Lost { node, is_restoring } => {
+            let holders = volumes::volume_holders(view, name);
+            let is_back =
+                |it: &&&Arc<Node>| it.info.name.as_str() == node && view.is_observable(it.info.id);
+            match (holders.iter().find(is_back), holders.first()) {
+                (Some(back), _) if !is_restoring => Ok(Whereabouts::on(back.info.id)),
+                (_, Some(other)) => Err(doubt(name, other.info.name.as_str())),
+                (_, None) => Err(volume_holds::check(view.cluster, volume.realm, name)
                     .err()?
                     .to_string()),
             }
@@ -50,13 +54,25 @@ pub fn find(
     })
 }
 
-const fn on(node: NodeId) -> Whereabouts {
-    Whereabouts {
-        node,
-        installed: None,
-        copy: None,
-        outdated: BTreeSet::new(),
+/// Fails if a request to remove a lost volume would also delete data that its user may not know about.
+pub fn check_removal(found: &Found) -> Result<(), String> {
+    let hold = found
+        .record
+        .as_ref()
+        .and_then(|it| it.protection.hold.as_ref());
+    match (hold, found.nodes.first()) {
+        (Some(Hold::Lost { .. }), Some(holder)) if !found.is_partial => {
+            Err(doubt(&found.name, holder.info.name.as_str()))
+        }
+        _ => Ok(()),
     }
+}
+
+fn doubt(name: &str, node: &str) -> String {
+    format!(
+        "node {node} has a volume {name}, which may be incomplete or another one. Check its data, and then continue with it \
+         (`docker volume create {node}/{name}`) or delete it (`docker volume rm {node}/{name}`)"
+    )
 }
 
 /// What the nodes report about an unconfirmed volume.
@@ -155,11 +171,13 @@ impl Survey<'_> {
         let others = listing.iter().copied().filter(may_be_newer);
         match &*Vec::from_iter(known.into_iter().chain(others)) {
             [] => recorded.ok_or_else(|| "it is on no node".to_owned()),
+            // A move may have been copying to it when the recorded node fell silent.
+            [node] if known.is_none() && !is_gone => Err(doubt(name, &view.node_name(*node))),
             [node] => Ok(*node),
             several => {
                 let nodes = Vec::from_iter(several.iter().map(|it| view.node_name(*it)));
                 Err(format!(
-                    "it exists on {}. Compare the data, and remove what is outdated with `docker volume rm NODE/{name}`",
+                    "it exists on {}. Compare the data, and choose the current one with `docker volume create NODE/{name}`",
                     nodes.join(" and ")
                 ))
             }
@@ -179,12 +197,24 @@ impl Survey<'_> {
     /// Returns false if a standby's copy cannot have come from this node.
     fn is_copy_of(&self, node: NodeId, standby: NodeId, copy: &CopyStatus) -> bool {
         let own = &self.volume.protection;
-        let is_unchanged = self.volume.primary() == Some(node) && self.installed(node).is_none();
-        let is_foreign =
-            own.identity.is_some() && copy.identity.is_some() && copy.identity != own.identity;
+        let (is_recorded, is_promoted) = (
+            self.volume.primary() == Some(node),
+            self.installed(node).is_some(),
+        );
+        let reported =
+            (self.statuses.get(&node)).and_then(|it| it.identities.get(&self.volume.spec.name));
+        let identity = reported
+            .filter(|_| copy.pairing > self.since && (is_recorded || is_promoted))
+            .or(own
+                .identity
+                .as_ref()
+                .filter(|_| is_recorded && !is_promoted));
+        let is_foreign = identity
+            .zip(copy.identity.as_ref())
+            .is_some_and(|(own, other)| own != other);
         own.installing == Some(copy.pairing)
             || !self.view.is_observable(node)
-            || (standby != node && !(is_unchanged && is_foreign))
+            || (standby != node && !is_foreign)
     }
 
     /// Returns a node that is off, and on which the volume may have continued. Its copy can then be promoted.

@@ -116,3 +116,37 @@ fn a_recovered_move_neither_resumes_nor_removes_its_destinations_data() {
         0
     );
 }
+
+#[test]
+fn choosing_one_volumes_data_keeps_the_record_of_its_sibling() {
+    let mut world = replicated();
+    let add = |name: &str, number| Command::AddVolume {
+        spec: flotilla_model::VolumeSpec::plain(name),
+        on: Some(node(number)),
+        is_created: true,
+    };
+    world.ok(add("log", 1));
+    world.ok(step("log", ProtectionStep::BackedUp(second(0))));
+    let (name, volumes) = ("both".to_owned(), vec!["data".to_owned(), "log".to_owned()]);
+    world.ok(Command::Reserve(Reservation {
+        name,
+        volumes,
+        ..mounts(2, 1)
+    }));
+    world.ok(Command::Bind {
+        request: request(2),
+        container: container(2),
+    });
+    let (off, is_off) = (node(2), true);
+    world.ok(down(2));
+    world.ok(Command::ConfirmLost { node: off, is_off });
+    hold_recovered(&mut world.cluster);
+    assert!(world.cluster.nodes().all(|it| !it.confirmed_lost));
+    world.ok(add("data", 2));
+    let record = |name| world.cluster.volume(Realm::DEFAULT, name).expect(name);
+    assert_eq!(
+        (record("data").primary(), hold(&world)),
+        (Some(node(2)), None)
+    );
+    assert!(record("log").protection.hold.is_some());
+}

@@ -374,6 +374,9 @@ pub struct Status {
     /// missing if that is unknown.
     #[serde(default)]
     pub installed: BTreeMap<String, Option<u64>>,
+    /// The [identities](Primary::identity) of those among them that the node has.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: BTreeMap<String, String>,
     /// The results of the jobs that have started; `None` while one runs.
     pub jobs: BTreeMap<String, Option<Result<Outcome, String>>>,
 }

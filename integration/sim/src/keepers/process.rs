@@ -96,6 +96,7 @@ impl Process {
         let fenced = BTreeSet::from_iter((!node.fenced.is_empty()).then(|| VOLUME.to_owned()));
         Status {
             installed: Default::default(),
+            identities: Default::default(),
             key: PublicKey([0; 32]),
             problem: None,
             holds_writers: self.rounds.is_any_running() || !node.disk.stops.is_empty(),

@@ -76,6 +76,7 @@ pub(crate) fn suite() -> Suite {
             "the_manual_recovers_from_a_total_loss",
             recovery::total_loss,
         ),
+        cluster_case("a_user_chooses_the_data_in_doubt", recovery::choice),
         cluster_case("a_stop_during_a_copy_lasts", hangs::users_stop),
         cluster_case("files_are_cloned_on_xfs", replicas::reflinks),
         case("owners_follow_user_namespaces", |_| {

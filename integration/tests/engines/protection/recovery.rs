@@ -40,6 +40,8 @@ pub(crate) fn removed_node(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.flotilla("node rm --force host1")?.ok()?;
 
     wait_for_task_error(cluster, "`flotilla volume restore data`")?;
+    ensure!(cluster.ok("volume ls -qf dangling=true")?.is_empty());
+    ensure!(!cluster.ok("volume prune -af")?.contains("data"));
     let checkout = Project::new(cluster, "shop", PROJECT)?;
     contains(
         &checkout.run("up -d")?.error_text()?,
@@ -142,6 +144,57 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.ok("volume rm host1/data")?;
     ensure!(lab.host(0).docker(&["volume", "inspect", "data"]).is_err());
     wait_for_starts(cluster, 3)
+}
+
+/// The volume may have been moved to another node after the managers' backup. Then that node is removed and replaced.
+pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (directory, manager) = (tempfile::tempdir()?, cluster.manager.unix());
+    let backup = directory.path().join("backup");
+    cluster.ok("volume create --label com.flotilla.backup=1h host1/data")?;
+    cluster
+        .flotilla(&format!("backup {}", backup.display()))?
+        .ok()?;
+    let fill = |number: usize| {
+        let host = lab.host(number);
+        host.docker(&[
+            "run",
+            "--rm",
+            "-v",
+            "data:/v",
+            "busybox",
+            "touch",
+            &format!("/v/{}", host.name()),
+        ])
+    };
+    let choose = |cluster: &Cluster, node: &str, advice: &str| {
+        wait_for(&manager, "data", "the advice", |it| {
+            it.problems.concat().contains(advice)
+        })?;
+        cluster.ok("volume prune -af")?;
+        cluster.ok(&format!("volume create {node}/data"))?;
+        ensure!(in_volume(cluster, "data", "ls")? == node);
+        Ok(())
+    };
+    cluster.manager.kill()?;
+    fill(1)?;
+    restore_state(cluster, &backup, 3)?;
+    choose(cluster, "host2", "`docker volume create NODE/data`")?;
+    cluster.ok("volume rm host1/data")?;
+
+    cluster.flotilla("node rm --force host2")?.ok()?;
+    fill(2)?;
+    let advice = "`docker volume create host3/data`";
+    wait_for(&manager, "data", "the advice", |it| {
+        it.problems.concat().contains(advice)
+    })?;
+    contains(
+        &cluster
+            .docker()
+            .run(&["volume", "rm", "data"])?
+            .error_text()?,
+        advice,
+    )?;
+    choose(cluster, "host3", advice)
 }
 
 /// Runs the manual's commands after the loss of the manager, the volume's node and its standby.

@@ -60,6 +60,7 @@ fn idle() -> Status {
         primaries: BTreeMap::new(),
         copies: BTreeMap::new(),
         installed: BTreeMap::new(),
+        identities: BTreeMap::new(),
         jobs: BTreeMap::new(),
     }
 }

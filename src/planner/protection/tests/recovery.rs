@@ -4,10 +4,12 @@ use flotilla_state::volume_holds::hold_recovered;
 use serde_json::json;
 
 use super::*;
+use crate::requests::volumes::lookup;
 
 /// Returns the node and the standby that are found, or the reason for waiting. The record has the volume on host1, and
 /// its standby on host2. Each node is described by words: it `lists` the volume, has `installed=N` or has a `copy=N` with
-/// the Nth pairing after the recorded one, whose directory may be `foreign`; or it is `down`, or confirmed to be `off`.
+/// the Nth pairing after the recorded one, whose directory may be `foreign`; its keeper may report its own directory as
+/// `identified`; or it is `down`, or confirmed to be `off`.
 fn outcome(nodes: [&str; 3]) -> String {
     let mut world = world("auto");
     let pairing = volume(&world).protection.standby.unwrap().pairing;
@@ -48,6 +50,11 @@ fn outcome(nodes: [&str; 3]) -> String {
         });
         let status = Status {
             installed: [("data".to_owned(), pairing_of("installed="))].into(),
+            identities: BTreeMap::from_iter(
+                words
+                    .contains("identified")
+                    .then(|| ("data".to_owned(), "own".to_owned())),
+            ),
             copies: copy.map(|it| ("data".to_owned(), it)).into_iter().collect(),
             ..idle()
         };
@@ -101,7 +108,23 @@ fn the_newest_data_wins_and_doubt_waits() {
             ["lists copy=1 foreign", "", ""],
             "a node that is not in the cluster",
         ),
+        (
+            ["lists", "lists installed=0 identified", "copy=1"],
+            "on host2, copy on [host3]",
+        ),
+        (
+            [
+                "lists copy=2 foreign",
+                "lists installed=0 identified",
+                "off",
+            ],
+            "on host3, copy on [host1]",
+        ),
         // Moves.
+        (
+            ["off", "copy=0", "lists"],
+            "`docker volume create host3/data`",
+        ),
         (["", "", "lists"], "on host3"),
         (["lists", "", "lists"], "it exists on host1 and host3"),
         (
@@ -115,5 +138,38 @@ fn the_newest_data_wins_and_doubt_waits() {
     for (nodes, expected) in rows {
         let outcome = outcome(nodes);
         assert!(outcome.contains(expected), "{nodes:?}: {outcome}");
+    }
+}
+
+#[test]
+fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
+    for (holder, is_restoring, expected) in [
+        (1, false, None),
+        (1, true, Some("`docker volume rm host1/data`")),
+        (2, false, Some("`docker volume create host2/data`")),
+    ] {
+        let (mut world, name) = (world("wait"), || "data".to_owned());
+        world.apply(Command::LoseVolume {
+            name: name(),
+            node: node(1),
+        });
+        if is_restoring {
+            let step = ProtectionStep::BeginRestore;
+            world.apply(Command::ProtectVolume { name: name(), step });
+        }
+        world.lists_volumes(holder, &json!([{"Name": "data", "Driver": "local"}]));
+        world.view(|view| {
+            let why = whereabouts::find(view, &Statuses::new(), volume(&world))
+                .unwrap()
+                .err();
+            assert_eq!(why.is_some(), expected.is_some(), "{why:?}");
+            assert!(
+                why.unwrap_or_default()
+                    .contains(expected.unwrap_or_default())
+            );
+            let is_removable =
+                |it: &str| whereabouts::check_removal(&lookup::find(view, it)).is_ok();
+            assert!(!is_removable("data") && is_removable(&format!("host{holder}/data")));
+        });
     }
 }

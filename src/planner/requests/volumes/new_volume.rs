@@ -6,8 +6,10 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::{
     ANONYMOUS_LABEL, VolumeCreate, check_local_name, check_local_options, unknown_driver,
 };
+use flotilla_model::Realm;
 use flotilla_model::inventory::Node;
 use flotilla_model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
+use flotilla_state::volume_holds;
 
 use super::lookup::{ambiguous, find};
 use crate::view::View;
@@ -127,7 +129,12 @@ fn recorded(view: &View<'_>, spec: VolumeSpec) -> Result<NewVolume, ApiError> {
 fn spec_for_node(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<VolumeSpec, ApiError> {
     let name = &spec.name;
     let found = find(view, name).nodes;
-    let elsewhere = found.iter().find(|other| other.info.id != node.info.id);
+    // The request says which of the data of a held volume counts.
+    let is_choice =
+        node.volumes.has(name) && volume_holds::check(view.cluster, Realm::DEFAULT, name).is_err();
+    let elsewhere = found
+        .iter()
+        .find(|other| other.info.id != node.info.id && !is_choice);
     if let Some(other) = elsewhere.filter(|_| spec.kind() == VolumeKind::OneNode) {
         return Err(ApiError::conflict(format!(
             "create {name}: volume {name} is on node {} already",

@@ -24,6 +24,7 @@ pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, 
     let all = wanted.bool_or("all", false)?;
     let is_wanted = |volume: &Volume| {
         is_unbound(volume)
+            && volume.protection.hold.is_none()
             && is_selected(&volume.spec, wanted, all)
             && volumes::volume_holders(view, &volume.spec.name).is_empty()
     };
@@ -64,7 +65,11 @@ pub fn is_kept(cluster: &Cluster, name: &str) -> bool {
 /// Returns true if a node's engine might prune a protected volume. It knows nothing about that protection.
 pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bool, ApiError> {
     let all = wanted.bool_or("all", false)?;
-    let mut own = protection::volumes(cluster).filter(|it| it.location.bound() == Some(node));
+    // The data of a volume that is held, or has yet to be installed, may be on any node.
+    let may_be_here =
+        |it: &Volume| it.primary().is_none_or(|own| own == node) || it.protection.hold.is_some();
+    let is_placed = |it: &Volume| it.location.bound().is_some() || it.protection.hold.is_some();
+    let mut own = protection::volumes(cluster).filter(|it| is_placed(it) && may_be_here(it));
     Ok(own.any(|it| it.is_kept_in_prunes() && is_selected(&it.spec, wanted, all)))
 }
 
@@ -95,7 +100,9 @@ mod tests {
 
     use super::*;
     use crate::view::testing::{World, node};
+    use flotilla_model::Resources;
     use flotilla_state::Command;
+    use flotilla_state::volume_holds::hold_recovered;
 
     #[test]
     fn prune_selects_anonymous_records_unless_all_is_set() {
@@ -129,5 +136,36 @@ mod tests {
             "named",
         );
         check(r#"{"all":["true"],"node":["host1"]}"#, "");
+    }
+
+    #[test]
+    fn a_held_volume_is_kept_on_every_node() {
+        let wanted = Filters::parse(r#"{"all":["true"]}"#).expect("filters");
+        let holds: [fn(&mut World); 2] = [
+            |it| hold_recovered(&mut it.cluster),
+            |it| {
+                let (node, force) = (node(1), true);
+                it.apply(Command::RemoveNode { node, force });
+            },
+        ];
+        for hold in holds {
+            let mut world = World::swarm(&[Resources::ZERO; 2]);
+            let labels = Some([("com.flotilla.backup".to_owned(), "1h".to_owned())].into());
+            let spec = VolumeSpec {
+                labels,
+                ..VolumeSpec::plain("data")
+            };
+            let (on, is_created) = (Some(node(1)), true);
+            world.apply(Command::AddVolume {
+                spec,
+                on,
+                is_created,
+            });
+            assert!(!endangers(&world.cluster, node(2), &wanted).expect("filters"));
+            hold(&mut world);
+            assert!(endangers(&world.cluster, node(2), &wanted).expect("filters"));
+            let unused = world.view(|view| unused_records(view, &wanted));
+            assert_eq!(unused.expect("filters"), [""; 0]);
+        }
     }
 }

@@ -120,8 +120,8 @@ impl Listing<'_> {
             Some(node) => self.wants(&node.info),
             None => !self.wanted.filters().contains("node"),
         };
-        let is_used =
-            Some(self.is_in_use(record) || (home.is_some() && is_kept(self.cluster, name)));
+        let has_had_data = home.is_some() || record.protection.hold.is_some();
+        let is_used = Some(self.is_in_use(record) || (has_had_data && is_kept(self.cluster, name)));
         if !is_here || !matches_dangling(self.wanted.dangling(), false, is_used, true) {
             return Ok(None);
         }

@@ -12,6 +12,7 @@ use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
 use flotilla_model::{Caller, TeamName, VolumeSpec};
+use flotilla_planner::protection::whereabouts;
 use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
 use flotilla_planner::requests::volumes::prune_rules::{
     endangers, is_pruned, of_team, unused_records,
@@ -37,6 +38,8 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if !found.is_one_volume() {
         return Err(ambiguous(reference, &found.nodes));
     }
+    whereabouts::check_removal(&found)
+        .map_err(|why| ApiError::conflict(format!("remove {reference}: {why}")))?;
     let hosts = match proxy.fleet.only().filter(|_| found.is_missing()) {
         Some(host) => vec![host],
         None if !found.is_missing() => proxy.fleet.hosts_of(&found.node_ids()),
