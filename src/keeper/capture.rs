@@ -243,16 +243,12 @@ fn frozen_pass(
             budget,
         });
     }
-    // A container may have both started and ended during the pass.
-    let mounted = host
-        .engine
-        .mounted_for_writing(stages.keys(), since..since + pause)?;
     let now = host.writers(stages.keys())?;
+    // A container that was not frozen may have ended during the pass. The engine does not say whether it could write.
+    let ended = host.engine.unmounts(stages.keys(), since..clock::wall())?;
     if !stayed_frozen
         || now.iter().any(|it| !writers.contains(it))
-        || mounted
-            .iter()
-            .any(|id| writers.iter().all(|it| it.id != *id))
+        || ended.iter().any(|id| writers.iter().all(|it| it.id != *id))
     {
         return Err(Error::WritersChanged);
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_switch_protocol::keeper::Configuration;
-use flotilla_switch_protocol::lease::{Holder, LEASE};
+use flotilla_switch_protocol::lease::{Holder, LEASE, SILENCE};
 
 /// The epoch in which the node obeys the lease of each volume. It must survive a power cut.
 pub type Epochs = BTreeMap<String, u64>;
@@ -109,8 +109,7 @@ impl Leases {
     /// Returns the requests to send to a standby node.
     pub fn requests(&self, configuration: &Configuration, node: &str) -> Vec<Request> {
         let primaries = configuration.primaries.iter();
-        let own = primaries
-            .filter(|(name, it)| it.standby == node && !self.obstacles.contains_key(*name));
+        let own = primaries.filter(|(name, it)| it.standby == node);
         own.map(|(name, it)| (name.clone(), it.pairing, self.obeyed(configuration, name)))
             .collect()
     }
@@ -130,12 +129,18 @@ impl Leases {
                 Ok(_) => Err("its standby does not accept it".to_owned()),
                 Err(why) => Err(why.clone()),
             };
-            let wanted = configuration.primaries.get(volume).and_then(|it| it.epoch);
+            let obstacle = self.obstacles.get(volume);
+            let primary = configuration.primaries.get(volume);
+            let wanted = primary
+                .and_then(|it| it.epoch)
+                .filter(|_| obstacle.is_none());
             match (&contact, *obeyed, self.holders.get_mut(volume)) {
                 (Ok(()), Some(epoch), Some(holder)) => holder.renew(epoch, sent),
                 (Ok(()), None, _) => new.extend(wanted.map(|epoch| (volume.clone(), epoch))),
                 _ => {}
             }
+            let contact =
+                obstacle.map_or(contact, |why| Err(format!("it cannot be fenced: {why}")));
             self.contacts.insert(volume.clone(), contact);
         }
         new
@@ -151,19 +156,20 @@ impl Leases {
         }
     }
 
-    /// Records why a volume's writers cannot be frozen. Its lease is then not renewed, so the leader ends the epoch, and
-    /// does not rely on the next one.
+    /// Records why a volume's writers cannot be frozen. Its lease then [looks lost](Self::reported), so the leader ends
+    /// the epoch, and the next one is not adopted. Until then, renewals keep the copy from being promoted.
     pub fn set_obstacle(&mut self, volume: &str, why: Option<String>) {
-        match why {
-            Some(why) => {
-                self.contacts.insert(
-                    volume.to_owned(),
-                    Err(format!("it cannot be fenced: {why}")),
-                );
-                self.obstacles.insert(volume.to_owned(), why)
-            }
-            None => self.obstacles.remove(volume),
-        };
+        self.obstacles.remove(volume);
+        self.obstacles.extend(why.map(|it| (volume.to_owned(), it)));
+    }
+
+    /// Returns the epoch of a volume's lease and the time without a grant, as the leader is told.
+    pub fn reported(&self, volume: &str, now: Duration) -> Option<(u64, Duration)> {
+        let least = self
+            .obstacles
+            .get(volume)
+            .map_or(Duration::ZERO, |_| SILENCE);
+        (self.holders.get(volume)).map(|it| (it.epoch, it.silence(now).max(least)))
     }
 
     /// Gives up a lease.
@@ -215,14 +221,26 @@ mod tests {
     }
 
     #[test]
-    fn no_lease_is_requested_while_a_writer_cannot_be_frozen() {
+    fn no_epoch_is_adopted_while_a_writer_cannot_be_frozen() {
         let mut leases = Leases::default();
         exchange(&mut leases, 0, true, &Ok(()));
         leases.set_obstacle("data", Some("no cgroup".to_owned()));
-        assert_eq!(leases.requests(&primary(), "b"), []);
-        assert!(matches!(leases.contact("data"), Some(Err(_))));
+        exchange(&mut leases, 7, true, &Ok(()));
+        assert!(!is_frozen(&leases, 9) && matches!(leases.contact("data"), Some(Err(_))));
+        assert_eq!(leases.reported("data", at(7)), Some((EPOCH, SILENCE)));
+        let mut next = primary();
+        next.primaries
+            .values_mut()
+            .for_each(|it| it.epoch = Some(EPOCH + 1));
+        let requests = leases.requests(&next, "b");
+        let adopts = |leases: &mut Leases| {
+            !leases
+                .record(&next, (&requests, at(8)), &Ok(vec![true]))
+                .is_empty()
+        };
+        assert!(!adopts(&mut leases));
         leases.set_obstacle("data", None);
-        assert_eq!(leases.requests(&primary(), "b").len(), 1);
+        assert!(adopts(&mut leases));
     }
 
     #[test]

@@ -150,7 +150,7 @@ impl Rounds {
             let state = self.0.get(volume);
             let contact = leases.contact(volume).and_then(|it| it.clone().err());
             let status = PrimaryStatus {
-                lease: holders.get(volume).map(|it| (it.epoch, it.silence(now))),
+                lease: leases.reported(volume, now),
                 error: contact.or_else(|| state?.error.clone()),
                 is_replaced: state.is_some_and(|it| it.is_replaced),
                 identity: state.and_then(|it| it.identity.clone()),

@@ -114,23 +114,21 @@ impl Engine {
         Ok(name.map(|it| it.trim_start_matches('/').to_owned()))
     }
 
-    /// Returns the containers that have mounted any of the volumes for writing in a past period, since 1970.
-    pub(crate) fn mounted_for_writing<'a>(
+    /// Returns the containers that have unmounted any of the volumes in a past period, since 1970.
+    pub(crate) fn unmounts<'a>(
         &self,
         volumes: impl Iterator<Item = &'a String>,
         period: Range<Duration>,
     ) -> Result<Vec<String>, Error> {
         let volumes = Vec::from_iter(volumes);
-        let filters = encode(&json!({"type": ["volume"], "event": ["mount"]}));
+        let filters = encode(&json!({"type": ["volume"], "event": ["unmount"]}));
         let [since, until] = [period.start, period.end]
             .map(|it| format!("{}.{:09}", it.as_secs(), it.subsec_nanos()));
         let target = format!("/events?since={since}&until={until}&filters={filters}");
         let (events, mut containers) = (self.send("GET", &target, None, TIMEOUT)?, Vec::new());
         for event in serde_json::Deserializer::from_reader(events).into_iter::<Value>() {
             let actor = &event?["Actor"];
-            if volumes.iter().any(|it| actor["ID"] == **it)
-                && actor["Attributes"]["read/write"] == "true"
-            {
+            if volumes.iter().any(|it| actor["ID"] == **it) {
                 containers.extend(actor["Attributes"]["container"].as_str().map(str::to_owned));
             }
         }

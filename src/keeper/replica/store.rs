@@ -151,7 +151,7 @@ impl Store {
 
     /// Waits for the update in progress, and keeps others from changing a complete copy.
     pub(super) fn hold<'a>(&'a self, volume: &'a str) -> Result<Held<'a>> {
-        let claim = self.claim_after(&[volume.to_owned()], || {})?;
+        let claim = self.claim_after(&[volume.to_owned()], OnFailure::Retry, || {})?;
         let generation = self.generations.lock().get(volume).cloned().flatten();
         Ok(Held {
             store: self,
@@ -175,15 +175,19 @@ impl Store {
 
     /// Applies the commits that an interrupted or failed transaction has left.
     pub(crate) fn complete_commits(&self) -> Result<()> {
-        self.complete_commits_of(|_| true)
+        self.complete_commits_of(OnFailure::Retry, |_| true)
     }
 
     /// Applies the commits that have any of these volumes, also after one has failed.
-    fn complete_commits_of(&self, is_wanted: impl Fn(&String) -> bool) -> Result<()> {
+    fn complete_commits_of(
+        &self,
+        on_failure: OnFailure,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> Result<()> {
         let complete = |(file, commit): (PathBuf, Commit)| {
             let _claim = self.claims.take(commit.keys().cloned());
             match files::load(&file)?.as_ref() == Some(&commit) {
-                true => self.apply(&file, &commit),
+                true => self.apply(&file, &commit, on_failure),
                 false => Ok(()),
             }
         };
@@ -196,7 +200,7 @@ impl Store {
     /// Takes copies for exclusive use, and ends any update in progress.
     fn claim<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> Result<Claim<'_>> {
         let volumes: Vec<_> = volumes.into_iter().map(str::to_owned).collect();
-        self.claim_after(&volumes, || {
+        self.claim_after(&volumes, OnFailure::GiveUp, || {
             for sender in volumes
                 .iter()
                 .filter_map(|it| self.senders.lock().remove(it))
@@ -208,7 +212,12 @@ impl Store {
     }
 
     /// Takes copies for exclusive use, with all committed changes applied. `prepare` runs before each wait.
-    fn claim_after(&self, volumes: &[String], prepare: impl Fn()) -> Result<Claim<'_>> {
+    fn claim_after(
+        &self,
+        volumes: &[String],
+        on_failure: OnFailure,
+        prepare: impl Fn(),
+    ) -> Result<Claim<'_>> {
         loop {
             prepare();
             let claim = self.claims.take(volumes.iter().cloned());
@@ -217,7 +226,7 @@ impl Store {
                 return Ok(claim);
             }
             drop(claim);
-            self.complete_commits_of(|it| volumes.contains(it))?;
+            self.complete_commits_of(on_failure, |it| volumes.contains(it))?;
         }
     }
 
@@ -267,25 +276,29 @@ impl Store {
     }
 
     /// Applies a commit. After a failure, its copies count as damaged until another attempt succeeds.
-    fn apply(&self, file: &Path, commit: &Commit) -> Result<()> {
-        self.try_apply(file, commit).inspect_err(|error| {
-            let mut failed = commit.clone();
-            for Generation { health, .. } in failed.values_mut() {
-                *health = health
-                    .clone()
-                    .suspect(format!("an update cannot be completed: {error}"));
-            }
-            self.publish(failed);
-        })
+    fn apply(&self, file: &Path, commit: &Commit, on_failure: OnFailure) -> Result<()> {
+        self.try_apply(file, commit, on_failure)
+            .inspect_err(|error| {
+                let mut failed = commit.clone();
+                for Generation { health, .. } in failed.values_mut() {
+                    *health = health
+                        .clone()
+                        .suspect(format!("an update cannot be completed: {error}"));
+                }
+                self.publish(failed);
+            })
     }
 
-    fn try_apply(&self, file: &Path, commit: &Commit) -> Result<()> {
+    fn try_apply(&self, file: &Path, commit: &Commit, on_failure: OnFailure) -> Result<()> {
         for (volume, generation) in commit {
             let (path, mut generation) = (self.path(volume), generation.clone());
             if fs::exists(path.join(JOURNAL))? {
                 let file_system = FileSystem::before_writes(&path)?;
                 match self.replay(&path) {
-                    Err(error) if is_damage(&error) => {
+                    Err(error)
+                        if is_damage(&error)
+                            || (on_failure == OnFailure::GiveUp && may_last(&error)) =>
+                    {
                         // It would fail for ever. A scrub finds out what is missing.
                         let why = format!("an update cannot be completed: {error}");
                         generation.health = generation.health.suspect(why);
@@ -363,18 +376,29 @@ impl Store {
     }
 }
 
-/// Returns true if an error shows that a copy or its journal is not what was written, or does not suit the file system.
+/// Returns true if an error shows that a copy or its journal is not what was written.
 fn is_damage(error: &io::Error) -> bool {
-    use io::ErrorKind::{
-        FileTooLarge, InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof,
-    };
+    use io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
     matches!(
         error.kind(),
-        NotFound | NotADirectory | IsADirectory | InvalidData | UnexpectedEof | FileTooLarge
-    ) || matches!(
-        Errno::from_io_error(error),
-        Some(Errno::LOOP | Errno::NXIO | Errno::IO)
-    )
+        NotFound | NotADirectory | IsADirectory | InvalidData | UnexpectedEof
+    ) || matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NXIO))
+}
+
+/// Returns true if an error may pass, but may also be that of a bad sector, or of a limit of the file system.
+fn may_last(error: &io::Error) -> bool {
+    use io::ErrorKind::{FileTooLarge, Unsupported};
+    matches!(error.kind(), FileTooLarge | Unsupported)
+        || Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+/// What becomes of a journal after an error that [may last](may_last).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnFailure {
+    /// It is kept, because only it leads to a consistent copy.
+    Retry,
+    /// It is given up, because the copy is about to be updated, promoted by force or deleted.
+    GiveUp,
 }
 
 /// A complete copy that nothing else uses.
@@ -425,7 +449,7 @@ impl Held<'_> {
         let commit = Commit::from([(self.volume.to_owned(), generation)]);
         let (file, saved) = self.store.save_commit(&commit);
         saved?;
-        self.store.apply(&file, &commit)
+        self.store.apply(&file, &commit, OnFailure::Retry)
     }
 }
 
@@ -538,7 +562,9 @@ impl Transaction<'_> {
     /// Applies the committed generation to the copies.
     pub(crate) fn apply(self) -> Result<()> {
         let committed = self.committed.as_ref();
-        committed.map_or(Ok(()), |(file, commit)| self.store.apply(file, commit))
+        committed.map_or(Ok(()), |(file, commit)| {
+            self.store.apply(file, commit, OnFailure::Retry)
+        })
     }
 }
 

@@ -9,8 +9,6 @@ use rustix::fs::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::frame;
-
 /// Each host's policy assigns this one.
 const SELINUX: &[u8] = b"security.selinux";
 /// The kernel's limit for a list of names, and for a value.
@@ -79,9 +77,9 @@ impl Attributes {
                 |error| match error {
                     Errno::NOTSUP | Errno::TOOBIG | Errno::RANGE | Errno::NOSPC => {
                         let name = String::from_utf8_lossy(name);
-                        frame::invalid(format!(
-                            "the file system cannot store the attribute {name}: {error}"
-                        ))
+                        let why =
+                            format!("the file system cannot store the attribute {name}: {error}");
+                        io::Error::new(io::ErrorKind::Unsupported, why)
                     }
                     _ => error.into(),
                 },

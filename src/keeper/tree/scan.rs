@@ -27,6 +27,10 @@ use crate::host::clock;
 const MAX_DEPTH: usize = 500;
 /// More unreadable files than this show that the whole disk fails.
 const MAX_UNREADABLE: usize = 100;
+/// A file that comes and goes, such as a journal, is not listed and missing this often in a row.
+const LOOKUP_ATTEMPTS: usize = 20;
+/// The most entries in a pass whose removal is confirmed. Each costs a listing of its directory.
+const MAX_CONFIRMED_VANISHED: usize = 20;
 /// The magic number of tmpfs, which never flushes pages, and so misses writes through memory maps.
 const TMPFS: fs::FsWord = 0x0102_1994;
 /// The space that is accounted for a new entry.
@@ -72,6 +76,8 @@ struct Scan<'a> {
     unreadable: &'a mut Unreadable,
     findings: Findings,
     is_in_memory: bool,
+    /// The number of entries that were removed after their directory was listed.
+    vanished: usize,
     /// The first path of each file with several names, by device and inode.
     links: BTreeMap<(u64, u64), TreePath>,
     buffer: Vec<u8>,
@@ -85,6 +91,7 @@ impl Pass {
             unreadable,
             findings: Findings::default(),
             is_in_memory: fs::fstatfs(volume.root())?.f_type == TMPFS,
+            vanished: 0,
             links: BTreeMap::new(),
             buffer: vec![0; BLOCK_BYTES],
         };
@@ -205,6 +212,22 @@ impl Scan<'_> {
         Ok(file.filter(|_| is_directory))
     }
 
+    /// Returns `None` if an entry is gone. A damaged directory lists names that it cannot look up, which is an error.
+    fn look_up(&mut self, at: BorrowedFd<'_>, name: &[u8]) -> io::Result<Option<Stat>> {
+        let stat = || fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW);
+        for _ in 0..LOOKUP_ATTEMPTS {
+            let found = unless_gone(stat())?;
+            if found.is_some() || self.vanished >= MAX_CONFIRMED_VANISHED {
+                return Ok(found);
+            }
+            if names(at)?.iter().all(|it| it.to_bytes() != name) {
+                self.vanished += 1;
+                return Ok(None);
+            }
+        }
+        Ok(Some(stat()?))
+    }
+
     /// Returns `None` if the entry has just been removed or replaced.
     fn examine(
         &mut self,
@@ -212,14 +235,8 @@ impl Scan<'_> {
         name: &[u8],
         path: &TreePath,
     ) -> io::Result<Option<(Stat, Kind)>> {
-        let stat = || fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW);
-        let stat = match unless_gone(stat())? {
-            Some(stat) => stat,
-            // A damaged directory lists names that it cannot look up. They must not count as deleted.
-            None if self.pass.is_paused && names(at)?.iter().any(|it| it.to_bytes() == name) => {
-                stat()?
-            }
-            None => return Ok(None),
+        let Some(stat) = self.look_up(at, name)? else {
+            return Ok(None);
         };
         let file = Kind::File {
             size: stat.st_size as u64,
