@@ -71,13 +71,24 @@ pub fn open_volume_move_of<'a>(
     open.find(mounts)
 }
 
-/// Returns the earliest time at which a node may remove the source copy of a volume. `None` means immediately.
-pub fn source_copy_kept_until(cluster: &Cluster, node: NodeId, volume: &str) -> Option<Timestamp> {
+/// Returns the last completed move of a volume from a node.
+pub fn last_move_from<'a>(
+    cluster: &'a Cluster,
+    node: NodeId,
+    volume: &str,
+) -> Option<&'a Arc<VolumeMove>> {
     let moves = cluster.volume_moves().filter(|one| {
         one.phase == VolumeMovePhase::Moved && one.from == node && one.volumes.contains(volume)
     });
-    let since = moves.map(|one| one.since).max()?;
-    since.checked_add(WRITEBACK_DELAY).ok()
+    moves.max_by_key(|one| one.since)
+}
+
+/// Returns the earliest time at which a node may remove the source copy of a volume. `None` means immediately.
+pub fn source_copy_kept_until(cluster: &Cluster, node: NodeId, volume: &str) -> Option<Timestamp> {
+    last_move_from(cluster, node, volume)?
+        .since
+        .checked_add(WRITEBACK_DELAY)
+        .ok()
 }
 
 pub(super) fn begin_volume_move(

@@ -92,6 +92,8 @@ fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
             if image::is_obsolete(view, id, job) || volume::is_obsolete(view, id, job) {
                 let job = job.clone();
                 Action::Commit(Command::JobDone { node: id, job })
+            } else if let Some(command) = volume_move::rescue(view, id, job) {
+                Action::Commit(command)
             } else {
                 Action::Run(id, Job::Deferred(job.clone()))
             },

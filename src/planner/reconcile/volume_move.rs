@@ -1,11 +1,14 @@
 //! Reconciles volume moves.
 //!
-//! **Invariant**: the source copy is removed only after the new copy has had time to reach the disk.
+//! **Invariant**: the source copy is removed only after the new copy has had time to reach the disk, on a node that has
+//! stayed up.
 
 use std::time::Duration;
 
-use flotilla_model::NodeId;
-use flotilla_state::{DeferredJob, deferred, protection, volume_holds, volume_moves};
+use flotilla_model::{NodeId, VolumeMove};
+use flotilla_state::{
+    Command, DeferredJob, deferred, protection, superseded, volume_holds, volume_moves,
+};
 
 use super::{Action, Job};
 use crate::view::View;
@@ -37,7 +40,39 @@ fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
     {
         return Some(INSTALLATION_POLL_INTERVAL);
     }
+    let last = volume_moves::last_move_from(view.cluster, node, name)?;
     let until = volume_moves::source_copy_kept_until(view.cluster, node, name)?;
     let remaining = Duration::try_from(until.duration_since(view.now)).ok();
-    remaining.filter(|remaining| !remaining.is_zero())
+    // A destination that has just fallen silent is not marked down yet.
+    let is_unsure = !view.is_observable(last.to) && !has_failed_since(view, last);
+    let remaining = remaining.filter(|remaining| !remaining.is_zero());
+    remaining.or(is_unsure.then_some(INSTALLATION_POLL_INTERVAL))
+}
+
+/// Returns the command that keeps a node's former copy for good, as a superseded volume. Its destination has failed
+/// since the move, and may have lost what was not on its disk yet.
+pub(super) fn rescue(view: &View<'_>, node: NodeId, job: &DeferredJob) -> Option<Command> {
+    let DeferredJob::RemoveVolume { name } = job else {
+        return None;
+    };
+    let last = volume_moves::last_move_from(view.cluster, node, name)?;
+    // Without a record on a node that is still there, a user has removed the volume.
+    let is_wanted =
+        view.cluster.volume(last.realm, name).is_some() || view.cluster.node(last.to).is_none();
+    (is_wanted && has_failed_since(view, last)).then(|| {
+        match superseded::is_superseded_volume(view.cluster, node, name) {
+            true => Command::JobDone {
+                node,
+                job: job.clone(),
+            },
+            false => Command::SupersedeVolumes {
+                node,
+                names: vec![name.clone()],
+            },
+        }
+    })
+}
+
+fn has_failed_since(view: &View<'_>, last: &VolumeMove) -> bool {
+    (view.cluster.node(last.to)).is_none_or(|it| it.is_down() || it.since > last.since)
 }

@@ -14,7 +14,7 @@ use flotilla_model::{
     RequestId, RescheduleInfo, Resources,
 };
 use flotilla_state::uploads;
-use flotilla_state::{MoveReason, volume_moves};
+use flotilla_state::{MoveReason, protection, volume_moves};
 
 use super::NodeLossPlan;
 use super::create_spec::observed_spec;
@@ -132,6 +132,13 @@ impl Scheduler {
                 match volume_moves::open_volume_move_of(view.cluster, placement) {
                     Some(_) if plan.because == MoveReason::Lost => data(),
                     // An empty volume would take the place of the standby copy.
+                    _ if placement
+                        .volumes
+                        .iter()
+                        .any(|it| protection::is_installing(view.cluster, it)) =>
+                    {
+                        data()
+                    }
                     _ if !plan.is_for_standbys() && !replicated(view, placement).is_empty() => {
                         data()
                     }
