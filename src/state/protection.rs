@@ -105,12 +105,13 @@ pub fn volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
     names.filter_map(|name| cluster.volumes.get(name))
 }
 
-/// Returns a volume on this node whose standby is not confirmed to be off.
-pub fn with_usable_standby(cluster: &Cluster, node: NodeId) -> Option<String> {
-    let is_usable = |it: Standby| cluster.node(it.node).is_some_and(|it| !it.confirmed_lost);
-    let mut own = cluster.volumes_on(node).filter(|it| it.primary().is_some());
-    let found = own.find(|it| it.protection.standby.is_some_and(is_usable));
-    found.map(|it| it.spec.name.clone())
+/// Returns the nodes whose volumes have this node as their standby, each with one of those volumes.
+pub fn primaries_for(cluster: &Cluster, standby: NodeId) -> BTreeMap<NodeId, String> {
+    let copied =
+        volumes(cluster).filter(|it| it.protection.standby.is_some_and(|it| it.node == standby));
+    copied
+        .filter_map(|it| Some((it.primary()?, it.spec.name.clone())))
+        .collect()
 }
 
 /// Returns the standby of a volume.

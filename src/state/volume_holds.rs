@@ -28,6 +28,9 @@ pub struct Whereabouts {
     pub node: NodeId,
     /// The pairing of the last copy that this node has installed.
     pub installed: Option<u64>,
+    /// The pairing of the node's standby copy, if that is the only data. It becomes the volume.
+    #[serde(default)]
+    pub promoted: Option<u64>,
     /// The node with the newest standby copy of that data, and its pairing.
     pub copy: Option<(NodeId, u64)>,
     /// The nodes with older data.
@@ -40,6 +43,7 @@ impl Whereabouts {
         Self {
             node,
             installed: None,
+            promoted: None,
             copy: None,
             outdated: BTreeSet::new(),
         }
@@ -170,7 +174,7 @@ pub(super) fn locate(
     let former = before.location.bound().filter(|it| *it != node);
     let mut volume = match before.location.bound() == Some(node) {
         true => Volume::clone(&before),
-        false => protection::relocated(&before, node, None),
+        false => protection::relocated(&before, node, found.promoted),
     };
     let (epoch, own) = (
         protection::next_number(cluster, &before.protection),

@@ -30,7 +30,7 @@ const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a removal waits for the nodes to report on held volumes.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a node that is about to be removed with the original of a standby copy.
+/// Timeout for the node of a volume whose standby is about to be removed.
 const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Nodes {
@@ -180,17 +180,25 @@ impl Nodes {
         Ok(())
     }
 
-    /// Fails if a node has just fallen silent, and its removal would give up a standby copy. The state refuses that only
-    /// once the node is marked down.
+    /// Fails if a node has the standby copy of a volume whose own node has just fallen silent. The state refuses the
+    /// removal only once that node is marked down.
     async fn check_no_last_copy(&self, node: NodeId) -> Result<(), Error> {
-        let volume = flotilla_state::protection::with_usable_standby(&self.core.cluster(), node);
-        let Some((volume, host)) = volume.zip(self.core.fleet.host(&node)) else {
+        if !self.core.view(|view| view.is_up(node)) {
             return Ok(());
-        };
-        match host.within(LAST_COPY_TIMEOUT, host.list_volumes()).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(Error::Refused(Refusal::LastCopy { volume })),
         }
+        for (primary, volume) in
+            flotilla_state::protection::primaries_for(&self.core.cluster(), node)
+        {
+            if let Some(host) = self.core.fleet.host(&primary)
+                && host
+                    .within(LAST_COPY_TIMEOUT, host.list_volumes())
+                    .await
+                    .is_err()
+            {
+                return Err(Error::Refused(Refusal::LastCopy { volume }));
+            }
+        }
+        Ok(())
     }
 
     /// Stops contacting a configured engine that has not joined. It stays excluded until an operator adds it.

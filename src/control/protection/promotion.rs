@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::admin_api::{PromoteOptions, Promotion};
-use flotilla_model::{Caller, NodeId, RequestId, Volume};
+use flotilla_model::{Caller, Hold, NodeId, RequestId, Volume};
 use flotilla_planner::overlay::protocol::lease::{LEASE, MARGIN};
-use flotilla_planner::protection::{Statuses, failover};
+use flotilla_planner::protection::{Statuses, failover, whereabouts};
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, StandbyGroup};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_state::protection::ProtectionStep;
+use flotilla_state::volume_holds::Whereabouts;
 use flotilla_state::{Cluster, Command, MoveReason};
 
 use super::{Protector, primary_of, record};
@@ -49,6 +50,9 @@ impl Protector {
         let term = self.core.term();
         term.ensure_current()?;
         let volume = record(&self.core.cluster(), name)?;
+        if let Some(promotion) = self.promote_lost(&term, &volume, options).await? {
+            return Ok(promotion);
+        }
         primary_of(&self.core.cluster(), &volume)?;
         self.with_statuses(&term, |view, statuses| {
             failover::check_needed(view, statuses, &volume)?;
@@ -67,6 +71,48 @@ impl Protector {
             self.volumes.until_installed(name).await?;
         }
         Ok(promotion)
+    }
+
+    /// Continues a lost volume on the copy that its former standby has kept. Returns `None` unless there is one.
+    async fn promote_lost(
+        &self,
+        term: &Term,
+        volume: &Volume,
+        options: &PromoteOptions,
+    ) -> Result<Option<Promotion>, Error> {
+        let name = &volume.spec.name;
+        let found = self.with_statuses(term, |view, statuses| {
+            let (node, copy) = whereabouts::last_copy(view, statuses, name)?;
+            Some((node, view.node_name(node), copy.clone()))
+        });
+        let (Some(Hold::Lost { node: from, .. }), Some((node, to, copy))) =
+            (&volume.protection.hold, found)
+        else {
+            return Ok(None);
+        };
+        if !options.force {
+            failover::check_copy_intact(name, &copy).map_err(Error::Conflict)?;
+        }
+        let (now, age) = (clock::now(), copy.age.unwrap_or_default());
+        if !options.request.dry_run {
+            let found = Whereabouts {
+                promoted: Some(copy.pairing),
+                ..Whereabouts::on(node)
+            };
+            let command = Command::LocateVolume {
+                name: name.clone(),
+                found,
+            };
+            self.core.commit_in(term, command).await?;
+            self.volumes.until_installed(name).await?;
+        }
+        Ok(Some(Promotion {
+            volumes: [(name.clone(), now.checked_sub(age).unwrap_or(now))].into(),
+            loss_seconds: age.as_secs_f64(),
+            from: from.clone(),
+            to,
+            containers: Vec::new(),
+        }))
     }
 
     pub(super) async fn fail_over(&self, term: &Term, name: &str) -> Result<(), Error> {

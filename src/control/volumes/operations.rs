@@ -138,6 +138,12 @@ impl Volumes {
                 .cluster()
                 .volume(Realm::DEFAULT, &spec.name)
                 .cloned();
+            if before
+                .as_ref()
+                .is_some_and(|it| it.protection.hold.is_some())
+            {
+                return self.choose_data(spec, host, caller).await.map(|()| None);
+            }
             self.record_volume(spec.clone(), Some(node), false, caller)
                 .await?;
             let refused = match self.create_volume(&spec, host).await {

@@ -1,10 +1,11 @@
-//! Checks and updates protected volumes before a container is created with them.
+//! Checks and updates protected volumes before a container is created with them, and ends their holds.
 
 use api_compat::containers::create::Create;
 use flotilla_engine::Host;
-use flotilla_model::{Realm, RequestId};
+use flotilla_model::{Caller, Realm, RequestId, VolumeSpec};
 use flotilla_planner::protection::labels;
-use flotilla_state::{Command, Refusal};
+use flotilla_planner::view::volumes;
+use flotilla_state::{Command, Refusal, volume_holds};
 use http::StatusCode;
 
 use super::Volumes;
@@ -40,6 +41,41 @@ impl Volumes {
                     .iter()
                     .map(|(label, value)| (&**label, &**value));
                 self.apply_labels(&mounted.name, given.collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the hold on a volume with the data that this node has. If the managers were restored, that of other nodes is
+    /// superseded.
+    pub(super) async fn choose_data(
+        &self,
+        spec: VolumeSpec,
+        host: &Host,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let (name, chosen) = (spec.name.clone(), host.info.id);
+        let Err(hold) = volume_holds::check(&self.core.cluster(), Realm::DEFAULT, &name) else {
+            return Ok(());
+        };
+        // A script that creates its volumes at every start must not choose an empty one.
+        let inspected = host
+            .within(LIST_TIMEOUT, host.inspect_volume(&name))
+            .await?;
+        if inspected.status != StatusCode::OK {
+            return Err(Error::Refused(hold));
+        }
+        let others = self.core.view(|view| {
+            let holders = volumes::volume_holders(view, &name).into_iter();
+            Vec::from_iter(holders.map(|it| it.info.id).filter(|it| *it != chosen))
+        });
+        self.add_volume(spec, Some(chosen), caller).await?;
+        if matches!(hold, Refusal::VolumeUnconfirmed { .. }) {
+            for node in others {
+                let names = vec![name.clone()];
+                self.core
+                    .commit(Command::SupersedeVolumes { node, names })
+                    .await?;
             }
         }
         Ok(())

@@ -109,7 +109,7 @@ impl Leases {
     /// Returns the requests to send to a standby node.
     pub fn requests(&self, configuration: &Configuration, node: &str) -> Vec<Request> {
         let primaries = configuration.primaries.iter();
-        let own = primaries.filter(|(name, it)| it.standby == node);
+        let own = primaries.filter(|(_, it)| it.standby == node);
         own.map(|(name, it)| (name.clone(), it.pairing, self.obeyed(configuration, name)))
             .collect()
     }

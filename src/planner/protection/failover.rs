@@ -103,8 +103,12 @@ pub fn usable_copy(
 
 /// Fails if the standby has found damage in a volume's copy.
 pub fn check_intact(statuses: &Statuses, volume: &Volume) -> Result<(), String> {
-    let name = &volume.spec.name;
-    match copy_of(statuses, volume).and_then(|it| it.damage) {
+    copy_of(statuses, volume).map_or(Ok(()), |it| check_copy_intact(&volume.spec.name, &it))
+}
+
+/// The same for any copy of the volume with this name.
+pub fn check_copy_intact(name: &str, copy: &CopyStatus) -> Result<(), String> {
+    match &copy.damage {
         None => Ok(()),
         Some(why) => Err(format!(
             "the standby copy of volume {name} is damaged ({why}): restore a backup, or accept that with `flotilla volume \

@@ -32,9 +32,16 @@ pub fn find(
             match (holders.iter().find(is_back), holders.first()) {
                 (Some(back), _) if !is_restoring => Ok(Whereabouts::on(back.info.id)),
                 (_, Some(other)) => Err(doubt(name, other.info.name.as_str())),
-                (_, None) => Err(volume_holds::check(view.cluster, volume.realm, name)
-                    .err()?
-                    .to_string()),
+                (_, None) => {
+                    let why = volume_holds::check(view.cluster, volume.realm, name).err()?;
+                    Err(match last_copy(view, statuses, name) {
+                        Some((node, _)) => format!(
+                            "{why}. `flotilla volume promote {name}` continues on the copy that node {} still has",
+                            view.node_name(node)
+                        ),
+                        None => why.to_string(),
+                    })
+                }
             }
         }
         Hold::Unconfirmed { since } => {
@@ -52,6 +59,19 @@ pub fn find(
             survey.whereabouts().map_err(waits)
         }
     })
+}
+
+/// Returns the newest complete standby copy of a lost volume, and its node.
+pub fn last_copy<'a>(
+    view: &View<'_>,
+    statuses: &'a Statuses,
+    name: &str,
+) -> Option<(NodeId, &'a CopyStatus)> {
+    let copies = statuses
+        .iter()
+        .filter_map(|(node, it)| Some((*node, it.copies.get(name)?)));
+    let usable = copies.filter(|(node, it)| it.age.is_some() && view.is_observable(*node));
+    usable.max_by_key(|(_, it)| it.pairing)
 }
 
 /// Fails if a request to remove a lost volume would also delete data that its user may not know about.
@@ -114,6 +134,7 @@ impl Survey<'_> {
         Ok(Whereabouts {
             node,
             installed: self.installed(node),
+            promoted: None,
             copy: copy
                 .map(|(standby, it)| (standby, it.pairing))
                 .filter(|it| it.0 != node),

@@ -75,12 +75,7 @@ fn a_recovered_volume_waits_and_then_follows_the_newest_data() {
                 .contains("restored")
         );
         assert!(world.refused(remove_node(1)).contains("restored"));
-        let found = Whereabouts {
-            node: node(number),
-            installed: None,
-            copy: None,
-            outdated: Default::default(),
-        };
+        let found = Whereabouts::on(node(number));
         let name = "data".to_owned();
         world.ok(Command::LocateVolume { name, found });
         world.ok(Command::Reserve(another));

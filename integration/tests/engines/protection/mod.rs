@@ -77,6 +77,14 @@ pub(crate) fn suite() -> Suite {
             recovery::total_loss,
         ),
         cluster_case("a_user_chooses_the_data_in_doubt", recovery::choice),
+        cluster_case(
+            "a_removed_nodes_copy_is_promoted",
+            recovery::removed_primary,
+        ),
+        cluster_case(
+            "a_source_outlives_its_destination",
+            recovery::failed_destination,
+        ),
         cluster_case("a_stop_during_a_copy_lasts", hangs::users_stop),
         cluster_case("files_are_cloned_on_xfs", replicas::reflinks),
         case("owners_follow_user_namespaces", |_| {

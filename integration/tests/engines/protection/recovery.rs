@@ -148,7 +148,7 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
 /// The volume may have been moved to another node after the managers' backup. Then that node is removed and replaced.
 pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (directory, manager) = (tempfile::tempdir()?, cluster.manager.unix());
+    let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup");
     cluster.ok("volume create --label com.flotilla.backup=1h host1/data")?;
     cluster
@@ -167,7 +167,7 @@ pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         ])
     };
     let choose = |cluster: &Cluster, node: &str, advice: &str| {
-        wait_for(&manager, "data", "the advice", |it| {
+        wait_for(&cluster.manager.unix(), "data", "the advice", |it| {
             it.problems.concat().contains(advice)
         })?;
         cluster.ok("volume prune -af")?;
@@ -182,9 +182,11 @@ pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.ok("volume rm host1/data")?;
 
     cluster.flotilla("node rm --force host2")?.ok()?;
+    let refused = cluster.docker().run(&["volume", "create", "host3/data"])?;
+    contains(&refused.error_text()?, "is gone")?;
     fill(2)?;
     let advice = "`docker volume create host3/data`";
-    wait_for(&manager, "data", "the advice", |it| {
+    wait_for(&cluster.manager.unix(), "data", "the advice", |it| {
         it.problems.concat().contains(advice)
     })?;
     contains(
@@ -195,6 +197,41 @@ pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         advice,
     )?;
     choose(cluster, "host3", advice)
+}
+
+/// A healthy node is removed, in the belief that the standby takes over.
+pub(crate) fn removed_primary(_: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    in_volume(cluster, "data", "touch file")?;
+    wait_for_copy(&manager, "data")?;
+    cluster.flotilla("node rm --force host1")?.ok()?;
+    wait_for(&manager, "data", "the advice", |it| {
+        it.problems
+            .concat()
+            .contains("`flotilla volume promote data`")
+    })?;
+    cluster.flotilla("volume promote data")?.ok()?;
+    ensure!(in_volume(cluster, "data", "ls")? == "file");
+    wait_for_copy(&manager, "data").map(drop)
+}
+
+/// The destination of a move loses power before its data must have reached the disk.
+pub(crate) fn failed_destination(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    cluster.ok("volume create host1/data")?;
+    in_volume(cluster, "data", "touch file")?;
+    cluster.flotilla("volume move data host2")?.ok()?;
+    lab.host(1).power_off()?;
+    wait::until_true("the source to be kept", TIMEOUT, || {
+        Ok(cluster
+            .flotilla("node inspect host1")?
+            .ok()?
+            .contains("\"data\""))
+    })?;
+    cluster.flotilla("node rm --force host2")?.ok()?;
+    cluster.ok("volume create host1/data")?;
+    ensure!(in_volume(cluster, "data", "ls")? == "file");
+    Ok(())
 }
 
 /// Runs the manual's commands after the loss of the manager, the volume's node and its standby.
