@@ -137,13 +137,27 @@ impl Agent for Keeper {
 
     /// Exits, which releases the lock and the port. The engine restarts the container, and it then stays idle.
     fn retire(&mut self) {
-        self.terminate();
+        self.leave(|_| true);
         process::exit(0);
     }
 
+    /// The watchdog fences the writers, unless their engine is shutting down and stops them too. It closes its socket first.
     fn terminate(&mut self) {
+        self.leave(|context| {
+            let leases = context.fence.leases();
+            (leases.expiries(&context.configuration(), clock::monotonic())).is_empty()
+                || !context.host.engine.responds()
+        });
+    }
+}
+
+impl Keeper {
+    /// Resumes the writers that a copy holds, before the process exits.
+    fn leave(&self, needs_no_fence: impl Fn(&Context) -> bool) {
         if let Some(context) = self.context.get() {
-            context.host.freezer.announce_exit();
+            if needs_no_fence(context) {
+                context.host.freezer.announce_exit();
+            }
             // No container is frozen again while this guard exists.
             std::mem::forget(context.host.freezer.end_pauses());
             context.with_situation(|it| context.host.stops.abandon(it));

@@ -12,7 +12,7 @@ use flotilla_model::{ClusterId, ContainerId, Key};
 use flotilla_planner::agents::lifecycle::{Goal, Step, next_step};
 use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status, sockets};
 use flotilla_planner::overlay::Program;
-use flotilla_planner::overlay::protocol::agent::{Kind, Phase};
+use flotilla_planner::overlay::protocol::agent::{Kind, Phase, Secret};
 use flotilla_planner::overlay::protocol::keeper::own_volume;
 use flotilla_planner::view::{View, overlay};
 use flotilla_runtime::clock;
@@ -264,7 +264,7 @@ async fn remove_keepers_volume(
 pub(crate) async fn remove_all(
     host: &Host,
     cluster: ClusterId,
-    agents: Vec<ContainerId>,
+    agents: Vec<(ContainerId, Kind)>,
     keeps_copies: bool,
 ) {
     if agents.is_empty() {
@@ -272,8 +272,12 @@ pub(crate) async fn remove_all(
     }
     let has_keepers = host.volumes().has_keepers;
     let removal = async {
-        for agent in agents {
-            if has_keepers {
+        for (agent, kind) in agents {
+            if kind == Kind::Keeper {
+                // With a lease, it would leave the volume's containers frozen.
+                let idle = Configuration::Keeper(Default::default())
+                    .request(u64::MAX, Secret(String::new()));
+                drop(exchange(host, agent, &idle, TIMEOUT, &|it| it.revision == u64::MAX).await);
                 // A keeper resumes the containers that it holds before it exits.
                 drop(host.stop_container(&agent, Some(STOP_SECONDS.into())).await);
             }

@@ -153,8 +153,7 @@ impl Nodes {
             view.inventory
                 .switches
                 .on(node)
-                .filter(|it| it.agent.is_some())
-                .map(|it| it.id)
+                .filter_map(|it| Some((it.id, it.agent?.kind)))
                 .collect()
         });
         let is_installing = flotilla_state::protection::installing_on(&self.core.cluster(), node)

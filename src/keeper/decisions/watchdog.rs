@@ -28,7 +28,7 @@ pub struct Heartbeat {
     pub pauses: BTreeMap<PathBuf, Duration>,
     /// When the lease of each volume expires, unless it has.
     pub leases: BTreeMap<String, Duration>,
-    /// The keeper was told to exit, or has a successor.
+    /// The keeper exits, and has a successor, or its writers are being stopped too.
     pub is_leaving: bool,
 }
 

@@ -15,6 +15,7 @@ use crate::error::{self, Result};
 
 pub(super) const SOCKET: &str = "/var/run/docker.sock";
 const TIMEOUT: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a stop.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
@@ -52,6 +53,10 @@ pub(crate) struct Writer {
 impl Engine {
     pub(super) const fn at(socket: PathBuf) -> Self {
         Self { socket }
+    }
+
+    pub(crate) fn responds(&self) -> bool {
+        self.send("GET", "/_ping", None, PING_TIMEOUT).is_ok()
     }
 
     /// Returns the host's path of a volume, or `None` if there is no such volume.

@@ -40,6 +40,8 @@ pub(crate) fn suite() -> Suite {
         cluster_case("databases_survive_power_cuts", replicas::power_cuts),
         cluster_case("a_cut_off_writer_stops_first", replicas::partition),
         cluster_case("a_crashed_keeper_leaves_a_fence", replicas::crashed_keeper),
+        cluster_case("a_stopped_keeper_leaves_a_fence", replicas::stopped_keeper),
+        cluster_case("an_engine_shuts_down_unfenced", replicas::shutdown),
         cluster_case("a_copy_waits_for_its_promotion", replicas::promotion),
         cluster_case(
             "a_data_directory_moves_to_its_standby",

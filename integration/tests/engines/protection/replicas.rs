@@ -100,6 +100,39 @@ pub(crate) fn crashed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     old.power_off()
 }
 
+/// A stopped keeper fences like a crashed one, but not when its node is removed.
+pub(crate) fn stopped_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = start_writer(lab, cluster, "auto")?;
+    let keeper = agents::only(old, "keeper")?;
+    old.cut()?;
+    Docker::new(&old.unix())?.run(&["stop", &keeper])?.ok()?;
+    let resumed = wait::until("the new writer", TIMEOUT, || {
+        Ok(times(new)?.first().copied())
+    })?;
+    ensure!(times(old)?.last() < Some(&resumed), "two writers");
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    cluster
+        .flotilla(&format!("node rm --force {}", new.name()))?
+        .ok()?;
+    agents::wait_until_removed(new)?;
+    keeps_writing(new)?;
+    old.power_off()
+}
+
+/// An engine that shuts down stops its keeper too, which must not freeze a database that is still saving its data.
+pub(crate) fn shutdown(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let host = lab.host(0);
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let script = "trap \"sleep 4; touch /v/saved; exit\" TERM; while :; do sleep 0.1; done";
+    cluster.ok(&format!(
+        "run -d --stop-timeout 30 -v data:/v busybox sh -c '{script}'"
+    ))?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    host.stop_engine()?;
+    host.shell("ls /var/lib/docker/volumes/data/_data/saved")
+        .map(drop)
+}
+
 pub(crate) fn promotion(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let ((old, new), manager) = (start_writer(lab, cluster, "wait")?, cluster.manager.unix());
     is_refused(cluster, "volume promote data", "volume move")?;
