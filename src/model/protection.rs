@@ -26,6 +26,9 @@ pub struct Protection {
     pub identity: Option<String>,
     /// The pairing of a promoted copy that its node has yet to turn into the volume. No container is created until then.
     pub installing: Option<u64>,
+    /// It has changed its node since its last backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_moved: bool,
     /// When its last backup began.
     pub backed_up: Option<Timestamp>,
     /// When a trial restore last succeeded.

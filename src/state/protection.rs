@@ -210,7 +210,9 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
             edit(pairing == Some(of), &|it| it.flushed = Some(id));
         }
         ProtectionStep::Installed(of) => own.installing = own.installing.filter(|it| *it != of),
-        ProtectionStep::BackedUp(at) => own.backed_up = own.backed_up.max(Some(at)),
+        ProtectionStep::BackedUp(at) => {
+            (own.backed_up, own.has_moved) = (own.backed_up.max(Some(at)), false)
+        }
         ProtectionStep::Verified => own.verified = Some(cluster.now),
         ProtectionStep::Found(findings) => own.findings = findings,
         ProtectionStep::BeginRestore => {
@@ -257,6 +259,7 @@ pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Vol
     };
     (moved.protection.standby, moved.protection.installing) = (None, copy);
     moved.protection.identity = None;
+    moved.protection.has_moved = moved.protection.backed_up.is_some();
     moved
 }
 

@@ -90,6 +90,7 @@ struct Setup {
     /// How far the node's clock is behind.
     clock_lag: Duration,
     last: u16,
+    has_moved: bool,
     directory: (&'static str, &'static str),
 }
 
@@ -120,6 +121,7 @@ impl Setup {
             refusal: |_, _| false,
             clock_lag: Duration::ZERO,
             last: 2,
+            has_moved: false,
             directory: ("node", "first"),
         }
     }
@@ -154,6 +156,7 @@ impl Setup {
             consistency: Consistency::Pause(Duration::ZERO),
             check_interval: Duration::ZERO,
             accepts_new_directory: false,
+            has_moved: self.has_moved,
             retention: Some(Retention {
                 last: self.last,
                 ..Retention::default()
@@ -247,6 +250,9 @@ fn a_moved_volume_continues_its_history() {
         setup.directory = directory;
         setup.back_up(usize::MAX).unwrap();
     }
+    // It has left and returned between two backups.
+    (setup.directory.1, setup.has_moved) = ("fourth", true);
+    setup.back_up(usize::MAX).unwrap();
     assert_eq!(setup.list().len(), 2);
     assert_eq!(setup.restored(), describe(&setup.fixture.volume));
 }

@@ -98,6 +98,7 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
                 .map_or_else(|| consistency(&options), Consistency::Hook),
             check_interval: check_interval(&options),
             accepts_new_directory: false,
+            has_moved: volume.protection.has_moved,
             // The newer snapshots may all need the data that the trial could not read.
             retention: (options.keep.map(retention))
                 .filter(|_| !volume.protection.findings.has_failed_trial),

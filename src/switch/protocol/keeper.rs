@@ -317,6 +317,9 @@ pub struct Source {
     /// Back it up even if its directory was replaced.
     #[serde(default)]
     pub accepts_new_directory: bool,
+    /// The volume has left its node since its last snapshot. If it is back, its new directory is no replacement.
+    #[serde(default)]
+    pub has_moved: bool,
     /// The snapshots to keep. `None` keeps all.
     pub retention: Option<Retention>,
     /// When the volume was created, in milliseconds since 1970. It tells volumes of the same name apart.
