@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 
 use api_compat::ApiVersion;
 use api_compat::containers::recreate::{create_body, update_body, without_networks};
+use api_compat::extensions::labels;
 use api_compat::json::view::{Malformed, View};
 use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_model::RequestId;
 use flotilla_model::encryption::DecryptionError;
+use flotilla_model::files::without_node_paths;
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_planner::view::Image;
 use raft_store::BlobError;
@@ -101,10 +103,13 @@ impl CreateSpec {
         let image = View::parse(inspect)?.text_of("Image").into_owned();
         let image = Some(image).filter(|image| !image.is_empty());
         let Some(before) = before else {
+            let body = create_body(inspect, hostname)?;
+            let all = View::parse(inspect)?.at(&["Config", "Labels"]);
+            let reversed = all.and_then(|it| without_node_paths(&body, &it.text_of(labels::FILES)));
             return Ok(Self {
                 version: ApiVersion::MAX,
                 query: Query::default(),
-                body: create_body(inspect, hostname)?.into(),
+                body: reversed.unwrap_or(body).into(),
                 image,
             });
         };

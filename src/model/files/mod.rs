@@ -11,6 +11,7 @@ pub use binds::{Bind, Project};
 pub use manifest::{Content, Delta, Entry, Hasher, InvalidManifest, Manifest, Totals};
 pub use mounts::{
     DATA_PREFIX, FileMount, Origin, Storage, edit_list, with_node_paths, without_client_binds,
+    without_node_paths,
 };
 pub use protocol::{
     Challenge, Check, Description, HEADER, Layout, Limits, LocalRead, MAX_ROUNDS, Need, Process,

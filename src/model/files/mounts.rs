@@ -72,6 +72,12 @@ pub struct Origin {
     pub team: Option<TeamName>,
 }
 
+/// The part of [`labels::FILES`] that the cluster reads.
+#[derive(Deserialize)]
+struct Record {
+    files: Vec<FileMount>,
+}
+
 impl Storage {
     /// Returns true if containers may write to it.
     pub fn is_writable(self) -> bool {
@@ -148,10 +154,6 @@ impl Origin {
 impl FileMount {
     /// Returns the mounts in a stored create spec.
     pub fn all(wanted: &Create<'_>) -> Vec<Self> {
-        #[derive(Deserialize)]
-        struct Record {
-            files: Vec<FileMount>,
-        }
         let label = wanted.labels.iter().find(|(key, _)| key == labels::FILES);
         let record = label.and_then(|(_, value)| serde_json::from_str::<Record>(value).ok());
         record.map(|record| record.files).unwrap_or_default()
@@ -224,6 +226,43 @@ pub fn with_node_paths(
     edit_list(&mut body, "Binds", |_| true, &binds);
     edit_list(&mut body, "Mounts", |_| true, &mounts);
     Ok(body.finish())
+}
+
+/// Reverses [`with_node_paths`] for a body that was rebuilt from a container with this value of [`labels::FILES`]. Returns
+/// `None` unless the cluster serves only data directories to it, because the uploads of other files may be unknown.
+pub fn without_node_paths(body: &[u8], record: &str) -> Option<Vec<u8>> {
+    let files = serde_json::from_str::<Record>(record).ok()?.files;
+    let mut body = Body::parse(body).ok()?;
+    let mounted = Vec::from_iter(
+        body.read()
+            .ok()?
+            .volumes
+            .iter()
+            .map(|it| it.name.to_string()),
+    );
+    // The label may come from an image that was committed from another container.
+    if !files
+        .iter()
+        .all(|it| it.storage == Storage::Data && mounted.contains(&it.volume))
+    {
+        return None;
+    }
+    body.add_labels(&[(labels::FILES, record)]);
+    let is_added = |bind: Bind| {
+        let is_own = |it: &FileMount| {
+            bind.target == it.target || paths::below(&bind.target, &it.volume_target()).is_some()
+        };
+        files.iter().any(is_own)
+    };
+    for list in ["Binds", "Mounts"] {
+        edit_list(
+            &mut body,
+            list,
+            |entry| !Bind::read(*entry).is_some_and(is_added),
+            &[],
+        );
+    }
+    Some(body.finish())
 }
 
 /// Returns one mount for each data volume, or for each other volume.

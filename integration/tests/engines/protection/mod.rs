@@ -87,6 +87,10 @@ pub(crate) fn suite() -> Suite {
             "a_source_outlives_its_destination",
             recovery::failed_destination,
         ),
+        cluster_case(
+            "an_adopted_project_moves_with_its_data",
+            recovery::adopted_project,
+        ),
         cluster_case("a_stop_during_a_copy_lasts", hangs::users_stop),
         cluster_case("files_are_cloned_on_xfs", replicas::reflinks),
         case("owners_follow_user_namespaces", |_| {

@@ -199,6 +199,37 @@ pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     choose(cluster, "host3", advice)
 }
 
+/// The restored managers know the project's container only from its engine.
+pub(crate) fn adopted_project(_: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    let project = Project::new(cluster, "shop", PROJECT)?;
+    project.ok("up -d")?;
+    cluster
+        .flotilla("volume protect shop:./data --replica 1s")?
+        .ok()?;
+    let volume = cluster.ok("volume ls -qf name=flotilla-data")?;
+    let before = wait_for_copy(&cluster.manager.unix(), &volume)?;
+    cluster
+        .flotilla(&format!("backup {}", backup.display()))?
+        .ok()?;
+    project.ok("up -d --force-recreate")?;
+    project.ok("exec app sh -c 'echo order >/v/file'")?;
+    cluster.manager.kill()?;
+    restore_state(cluster, &backup, 3)?;
+    let standby = before.standby.context("no standby")?;
+    let line = format!("volume move {volume} {standby}");
+    wait::until("the adoption", TIMEOUT, || {
+        cluster
+            .flotilla(&format!("{line} --dry-run"))?
+            .ok()
+            .map(Some)
+    })?;
+    wait_for_copy(&cluster.manager.unix(), &volume)?;
+    cluster.flotilla(&line)?.ok()?;
+    cluster.wait_for_output("exec shop-app-1 cat /v/file", "order", TIMEOUT)
+}
+
 /// A healthy node is removed, in the belief that the standby takes over.
 pub(crate) fn removed_primary(_: &Lab, cluster: &mut Cluster) -> Result<()> {
     let manager = cluster.manager.unix();
@@ -226,7 +257,7 @@ pub(crate) fn failed_destination(lab: &Lab, cluster: &mut Cluster) -> Result<()>
         Ok(cluster
             .flotilla("node inspect host1")?
             .ok()?
-            .contains("\"data\""))
+            .contains("host1/data"))
     })?;
     cluster.flotilla("node rm --force host2")?.ok()?;
     cluster.ok("volume create host1/data")?;

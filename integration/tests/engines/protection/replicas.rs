@@ -8,7 +8,7 @@ use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::protection::{
-    Databases, TIMEOUT, keeper_pid, now, status, use_xfs, wait_for, wait_for_copy,
+    Databases, KEEPER, TIMEOUT, keeper_pid, now, status, use_xfs, wait_for, wait_for_copy,
 };
 use integration::{agents, harness, wait};
 
@@ -103,7 +103,7 @@ pub(crate) fn crashed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 /// A stopped keeper fences like a crashed one, but not when its node is removed.
 pub(crate) fn stopped_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let (old, new) = start_writer(lab, cluster, "auto")?;
-    let keeper = agents::only(old, "keeper")?;
+    let keeper = agents::only(old, KEEPER)?;
     old.cut()?;
     Docker::new(&old.unix())?.run(&["stop", &keeper])?.ok()?;
     let resumed = wait::until("the new writer", TIMEOUT, || {
