@@ -155,12 +155,16 @@ impl Keeper {
     /// Resumes the writers that a copy holds, before the process exits.
     fn leave(&self, needs_no_fence: impl Fn(&Context) -> bool) {
         if let Some(context) = self.context.get() {
-            if needs_no_fence(context) {
+            let is_unfenced = needs_no_fence(context);
+            if is_unfenced {
                 context.host.freezer.announce_exit();
             }
             // No container is frozen again while this guard exists.
             std::mem::forget(context.host.freezer.end_pauses());
-            context.with_situation(|it| context.host.stops.abandon(it));
+            // The watchdog would not know a container that starts now, so that is left to the next keeper.
+            if is_unfenced {
+                context.with_situation(|it| context.host.stops.abandon(it));
+            }
         }
     }
 }

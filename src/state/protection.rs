@@ -105,13 +105,15 @@ pub fn volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
     names.filter_map(|name| cluster.volumes.get(name))
 }
 
-/// Returns the nodes whose volumes have this node as their standby, each with one of those volumes.
-pub fn primaries_for(cluster: &Cluster, standby: NodeId) -> BTreeMap<NodeId, String> {
-    let copied =
-        volumes(cluster).filter(|it| it.protection.standby.is_some_and(|it| it.node == standby));
-    copied
-        .filter_map(|it| Some((it.primary()?, it.spec.name.clone())))
-        .collect()
+/// Returns the nodes of the volumes that lose their standby if this node is removed, each with one such volume. A standby
+/// that is down does not count.
+pub fn primaries_for(cluster: &Cluster, node: NodeId) -> BTreeMap<NodeId, String> {
+    let entry = |volume: &Arc<Volume>| {
+        let (primary, standby) = (volume.primary()?, volume.protection.standby?.node);
+        ([primary, standby].contains(&node) && !cluster.is_down(standby))
+            .then(|| (primary, volume.spec.name.clone()))
+    };
+    volumes(cluster).filter_map(entry).collect()
 }
 
 /// Returns the standby of a volume.

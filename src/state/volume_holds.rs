@@ -180,6 +180,8 @@ pub(super) fn locate(
         protection::next_number(cluster, &before.protection),
         &mut volume.protection,
     );
+    // What turns up in place of a lost volume may be a new, empty one.
+    own.has_moved &= before.location.bound().is_some() || found.promoted.is_some();
     let recorded = own.standby.map(|it| (it.node, it.pairing));
     let copy = found.copy.filter(|it| cluster.node(it.0).is_some());
     own.identity.take_if(|_| copy.is_some() && copy != recorded);

@@ -260,6 +260,20 @@ async fn remove_keepers_volume(
     prune_images(host).await
 }
 
+/// Makes a keeper give up its leases. It would leave their containers frozen at its exit. Returns true once it has.
+async fn end_leases(host: &Host, keeper: ContainerId) -> bool {
+    let idle = Configuration::Keeper(Default::default()).request(u64::MAX, Secret(String::new()));
+    while let Ok(report) =
+        exchange(host, keeper, &idle, TIMEOUT, &|it| it.revision == u64::MAX).await
+    {
+        if Status::of_keeper(&report).is_some_and(|it| it.primaries.is_empty()) {
+            return true;
+        }
+        tokio::time::sleep(POLL_DELAY).await;
+    }
+    false
+}
+
 /// Removes the agents of a node that has left the cluster, if it responds. With `keeps_copies`, the keeper's volume stays.
 pub(crate) async fn remove_all(
     host: &Host,
@@ -274,10 +288,9 @@ pub(crate) async fn remove_all(
     let removal = async {
         for (agent, kind) in agents {
             if kind == Kind::Keeper {
-                // With a lease, it would leave the volume's containers frozen.
-                let idle = Configuration::Keeper(Default::default())
-                    .request(u64::MAX, Secret(String::new()));
-                drop(exchange(host, agent, &idle, TIMEOUT, &|it| it.revision == u64::MAX).await);
+                if tokio::time::timeout(TIMEOUT, end_leases(host, agent)).await != Ok(true) {
+                    tracing::warn!(node = %host.info.name, "a removed node's containers may stay frozen: restart them");
+                }
                 // A keeper resumes the containers that it holds before it exits.
                 drop(host.stop_container(&agent, Some(STOP_SECONDS.into())).await);
             }

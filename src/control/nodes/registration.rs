@@ -30,7 +30,7 @@ const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a removal waits for the nodes to report on held volumes.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the node of a volume whose standby is about to be removed.
+/// Timeout for the node of a volume that is about to lose its standby.
 const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Nodes {
@@ -179,12 +179,9 @@ impl Nodes {
         Ok(())
     }
 
-    /// Fails if a node has the standby copy of a volume whose own node has just fallen silent. The state refuses the
-    /// removal only once that node is marked down.
+    /// Fails if the removal of a node ends the standby of a volume whose node has just fallen silent. The state refuses
+    /// that only once the node is marked down.
     async fn check_no_last_copy(&self, node: NodeId) -> Result<(), Error> {
-        if !self.core.view(|view| view.is_up(node)) {
-            return Ok(());
-        }
         for (primary, volume) in
             flotilla_state::protection::primaries_for(&self.core.cluster(), node)
         {

@@ -91,7 +91,11 @@ impl Protector {
             return Ok(None);
         };
         if !options.force {
-            failover::check_copy_intact(name, &copy).map_err(Error::Conflict)?;
+            self.with_statuses(term, |view, statuses| {
+                whereabouts::check_all_copies_known(view, statuses, name)
+            })
+            .and_then(|()| failover::check_copy_intact(name, &copy))
+            .map_err(Error::Conflict)?;
         }
         let (now, age) = (clock::now(), copy.age.unwrap_or_default());
         if !options.request.dry_run {

@@ -36,7 +36,8 @@ pub fn find(
                     let why = volume_holds::check(view.cluster, volume.realm, name).err()?;
                     Err(match last_copy(view, statuses, name) {
                         Some((node, _)) => format!(
-                            "{why}. `flotilla volume promote {name}` continues on the copy that node {} still has",
+                            "{why}. Once nothing writes to the original, `flotilla volume promote {name}` continues on the copy \
+                             that node {} still has",
                             view.node_name(node)
                         ),
                         None => why.to_string(),
@@ -72,6 +73,27 @@ pub fn last_copy<'a>(
         .filter_map(|(node, it)| Some((*node, it.copies.get(name)?)));
     let usable = copies.filter(|(node, it)| it.age.is_some() && view.is_observable(*node));
     usable.max_by_key(|(_, it)| it.pairing)
+}
+
+/// Fails while a node that may have a newer copy of a lost volume is silent.
+pub fn check_all_copies_known(
+    view: &View<'_>,
+    statuses: &Statuses,
+    name: &str,
+) -> Result<(), String> {
+    let is_silent =
+        |id| !view.is_observable(id) || (has_keeper(view, id) && !statuses.contains_key(&id));
+    match view
+        .cluster
+        .nodes()
+        .find(|it| !it.confirmed_lost && is_silent(it.id))
+    {
+        None => Ok(()),
+        Some(silent) => Err(format!(
+            "node {} does not respond, and may have a newer copy of volume {name}: wait for it, or use --force",
+            silent.name
+        )),
+    }
 }
 
 /// Fails if a request to remove a lost volume would also delete data that its user may not know about.

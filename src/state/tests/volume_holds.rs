@@ -145,3 +145,25 @@ fn choosing_one_volumes_data_keeps_the_record_of_its_sibling() {
     );
     assert!(record("log").protection.hold.is_some());
 }
+
+#[test]
+fn only_a_promoted_copy_continues_the_backups_of_a_lost_volume() {
+    for promoted in [None, Some(1)] {
+        let mut world = replicated();
+        world.ok(step("data", ProtectionStep::BackedUp(second(0))));
+        world.ok(remove_node(1));
+        let (name, found) = (
+            "data".to_owned(),
+            Whereabouts {
+                promoted,
+                ..Whereabouts::on(node(2))
+            },
+        );
+        world.ok(Command::LocateVolume { name, found });
+        let volume = world
+            .cluster
+            .volume(Realm::DEFAULT, "data")
+            .expect("a record");
+        assert_eq!(volume.protection.has_moved, promoted.is_some());
+    }
+}

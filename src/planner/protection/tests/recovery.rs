@@ -173,3 +173,14 @@ fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
         });
     }
 }
+
+#[test]
+fn a_silent_node_may_have_the_newest_copy() {
+    let mut world = world("wait");
+    let check = |world: &World| {
+        world.view(|view| whereabouts::check_all_copies_known(view, &Statuses::new(), "data"))
+    };
+    assert_eq!(check(&world), Ok(()));
+    world.loses(3);
+    assert!(check(&world).is_err_and(|why| why.contains("host3")));
+}
