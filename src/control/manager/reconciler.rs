@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::inventory::Container;
+use flotilla_model::inventory::{Classification, Container};
 use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
 use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_of};
 use flotilla_planner::view::{TaskObservation, View, services};
@@ -135,9 +135,22 @@ impl Manager {
         }
         committed(term, proposed).await;
         for id in shown {
-            if let Some(container) = self.core.fleet.inventory.get(&id) {
-                self.core.fleet.inventory.put(Container::clone(&container));
-            }
+            self.reclassify(term, id);
+        }
+    }
+
+    /// The inventory follows the committed state. If the decision came from a proposal, this waits for that instead of
+    /// marking the container as changed again and again.
+    fn reclassify(&self, term: &Term, id: ContainerId) {
+        let inventory = &self.core.fleet.inventory;
+        let Some(container) = inventory.get(&id) else {
+            return;
+        };
+        match self.core.view(|view| view.classification(&container)) {
+            Classification::AsLabelled if container.request.is_some() => term
+                .queue
+                .add_at(Key::Container(id), clock::deadline(JOB_BATCH_DELAY)),
+            _ => inventory.put(Container::clone(&container)),
         }
     }
 

@@ -299,6 +299,10 @@ fn with_tombstone(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
     match tombstone.cause {
         // The deferred job removes the container.
         Cause::RemovalDeferred if tombstone.container == Some(container.id) => Vec::new(),
+        // The inventory has not caught up yet. As an unmanaged container, it would keep its name and go on running.
+        Cause::Superseded if tombstone.container == Some(container.id) => {
+            vec![Action::Reclassify(container.id)]
+        }
         _ if is_late_create(container, tombstone) => {
             vec![Action::Run(
                 container.host.id,

@@ -389,6 +389,21 @@ fn container_of_an_abandoned_create_is_removed() {
 }
 
 #[test]
+fn a_container_that_was_just_superseded_does_not_become_unmanaged() {
+    let mut world = World::new();
+    world.has(1, "web", &[]);
+    world.apply(Command::Supersede {
+        request: request(1),
+        container: container(1),
+        node: node(1),
+        name: "web".to_owned(),
+    });
+    for key in [Key::Container(container(1)), Key::Request(request(1))] {
+        assert_eq!(world.action_names(key), "Reclassify");
+    }
+}
+
+#[test]
 fn a_late_create_is_removed_while_its_removal_is_deferred() {
     let mut world = World::new();
     world.reserve(1, "web", &[]);
