@@ -78,7 +78,9 @@ pub(crate) fn writeback_error(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         &format!("host2:/srv/writeback-{}", std::process::id()),
     )?;
     cluster.ok("volume create host1/data")?;
-    mount_disk(host, cluster, "data", "12m")?;
+    let disk = mount_disk(host, cluster, "data", "12m")?;
+    // Otherwise the failed writes split the file's extents, whose index then needs a block that cannot be written either.
+    host.shell(&format!("mount -o remount,nodioread_nolock {disk}"))?;
     in_volume(cluster, "data", "head -c 30000000 /dev/urandom >table")?;
     cluster.flotilla("volume backup data")?.ok()?;
     host.shell("mount -o remount,size=300m /srv/disk")?;

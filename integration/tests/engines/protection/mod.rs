@@ -127,14 +127,15 @@ fn use_directory(cluster: &Cluster, location: &str) -> Result<()> {
     cluster.flotilla(&line)?.ok().map(drop)
 }
 
-/// Puts a new volume on an ext4 of its own, until its host's power is cut. Writes fail beyond `capacity`, such as `12m`.
-/// Returns the device.
+/// Puts a new volume on an ext4 of its own, until its host's power is cut. Writes of data fail beyond `capacity`, such as
+/// `12m`. The space for metadata is reserved, because ext4 may fail reads once it cannot write that. Returns the device.
 fn mount_disk(host: &Host, cluster: &Cluster, volume: &str, capacity: &str) -> Result<String> {
     in_volume(cluster, volume, "true")?;
     let target = format!("/var/lib/docker/volumes/{volume}/_data");
     let device = host.shell(&format!(
         "mkdir -p /srv/disk && mount -t tmpfs -o size={capacity} tmpfs /srv/disk && truncate -s 200M /srv/disk/image && \
-         mkfs.ext4 -q -O ^has_journal /srv/disk/image && mount -o loop,errors=continue /srv/disk/image {target} && \
+         mkfs.ext4 -q -O ^has_journal -b 4096 -N 256 -E lazy_itable_init=0 /srv/disk/image && \
+         fallocate -l 2M /srv/disk/image && mount -o loop,errors=continue /srv/disk/image {target} && \
          findmnt -no SOURCE {target}"
     ))?;
     Ok(device.trim().to_owned())
