@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: only one keeper at a time uses the keeper's volume.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -77,6 +78,7 @@ impl Agent for Keeper {
                     unsent: Mutex::default(),
                     jobs: Mutex::default(),
                     unconfirmed: Mutex::default(),
+                    inspected: Mutex::default(),
                     store: OnceLock::new(),
                     stages: Default::default(),
                 };
@@ -107,6 +109,8 @@ impl Agent for Keeper {
         let rounds = context.rounds.lock().clone();
         let mut unconfirmed = context.unconfirmed.lock().clone();
         unconfirmed.retain(|it, _| configuration.unconfirmed.contains(it));
+        let mut inspected = context.inspected.lock().clone();
+        inspected.retain(|it, _| configuration.inspected.contains(it));
         // Without the store, an empty status would look like that of an idle keeper.
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
@@ -127,6 +131,7 @@ impl Agent for Keeper {
             identities: (unconfirmed.into_iter())
                 .filter_map(|(name, it)| Some((name, it?)))
                 .collect(),
+            inspected,
             jobs: context.jobs.lock().results().clone(),
         })
     }
@@ -190,7 +195,7 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
 fn clean_up(context: &Context) {
     loop {
         rounds::check_identities(context);
-        identify_unconfirmed(context);
+        identify_volumes(context);
         let resumed = context.resume_writers();
         let result = resumed.and(context.store().and_then(|store| {
             store
@@ -202,18 +207,23 @@ fn clean_up(context: &Context) {
     }
 }
 
-fn identify_unconfirmed(context: &Context) {
-    let identify = |name: &String| match context.host.volume(name) {
-        Err(Error::Engine(_)) => None,
-        found => Some((name.clone(), found.ok().map(|it| it.identity))),
+/// Looks for the volumes that the leader has asked about. One whose engine does not respond is left out.
+fn identify_volumes(context: &Context) {
+    let identify = |names: &BTreeSet<String>, may_be_replaced: bool| {
+        let one = |name: &String| match context.host.volume(name) {
+            Err(Error::Engine(_)) => None,
+            found => {
+                let found = found.ok().filter(|it| may_be_replaced || !it.is_replaced);
+                Some((name.clone(), found.map(|it| it.identity)))
+            }
+        };
+        names.iter().filter_map(one).collect()
     };
-    let found = context
-        .configuration()
-        .unconfirmed
-        .iter()
-        .filter_map(identify)
-        .collect();
-    *context.unconfirmed.lock() = found;
+    let configuration = context.configuration();
+    let unconfirmed = identify(&configuration.unconfirmed, true);
+    *context.unconfirmed.lock() = unconfirmed;
+    let inspected = identify(&configuration.inspected, false);
+    *context.inspected.lock() = inspected;
 }
 
 /// Deletes the copies and stages that are no longer needed.

@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub(crate) jobs: Mutex<Jobs>,
     /// The unconfirmed volumes that have been looked for, each with its identity if it was found.
     pub(crate) unconfirmed: Mutex<BTreeMap<String, Option<String>>>,
+    /// The same for the inspected volumes, of which a replaced one counts as not found.
+    pub(crate) inspected: Mutex<BTreeMap<String, Option<String>>>,
     pub(crate) store: OnceLock<Store>,
     /// The stages in use, by path in the keeper's volume.
     pub(crate) stages: Claims,

@@ -29,6 +29,9 @@ pub struct Protection {
     /// It has changed its node since its last backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
+    /// It was lost since its last backup, so what has turned up in its place may be a new, empty volume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_lost: bool,
     /// When its last backup began.
     pub backed_up: Option<Timestamp>,
     /// When a trial restore last succeeded.

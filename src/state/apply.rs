@@ -296,6 +296,7 @@ impl Cluster {
             Command::ProtectVolume { name, step } => Ok(protection::step(self, name, step)),
             Command::StepRepository { step } => Ok(protection::step_repository(self, step)),
             Command::LoseVolume { name, node } => volume_holds::lose(self, name, node),
+            Command::HoldUnknownVolume { name } => Ok(volume_holds::hold_unknown(self, name)),
             Command::LocateVolume { name, found } => volume_holds::locate(self, name, &found),
             Command::PromoteVolumes {
                 volumes,

@@ -574,6 +574,11 @@ pub enum Command {
         /// The node.
         node: NodeId,
     },
+    /// Records a volume as lost that a recovered state does not know, and of which a node has a standby copy.
+    HoldUnknownVolume {
+        /// The volume.
+        name: String,
+    },
     /// Ends the hold on a volume, because its data was found.
     LocateVolume {
         /// The volume.
@@ -704,7 +709,9 @@ impl Command {
         match self {
             Self::RaiseFeatureLevel { level } => *level,
             Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
-            Self::LoseVolume { .. } | Self::LocateVolume { .. } => VOLUME_RECOVERY,
+            Self::LoseVolume { .. }
+            | Self::HoldUnknownVolume { .. }
+            | Self::LocateVolume { .. } => VOLUME_RECOVERY,
             Self::StepMonitoring { .. } => MONITORING,
             Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
             Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,

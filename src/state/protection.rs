@@ -213,7 +213,8 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         }
         ProtectionStep::Installed(of) => own.installing = own.installing.filter(|it| *it != of),
         ProtectionStep::BackedUp(at) => {
-            (own.backed_up, own.has_moved) = (own.backed_up.max(Some(at)), false)
+            own.backed_up = own.backed_up.max(Some(at));
+            (own.has_moved, own.was_lost) = (false, false);
         }
         ProtectionStep::Verified => own.verified = Some(cluster.now),
         ProtectionStep::Found(findings) => own.findings = findings,

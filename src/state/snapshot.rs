@@ -56,6 +56,8 @@ struct SnapshotRef<'a> {
     written_files: Vec<(&'a (String, NodeId), &'a Origin)>,
     deferred: Vec<&'a (NodeId, DeferredJob)>,
     superseded_volumes: Vec<&'a (NodeId, String)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovered_volumes: Option<Vec<&'a String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<&'a Replaced>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -104,6 +106,8 @@ struct Snapshot {
     written_files: Vec<((String, NodeId), Origin)>,
     deferred: Vec<(NodeId, DeferredJob)>,
     superseded_volumes: Vec<(NodeId, String)>,
+    #[serde(default)]
+    recovered_volumes: Option<Vec<String>>,
     #[serde(default)]
     replaced: Vec<Replaced>,
     #[serde(default)]
@@ -210,6 +214,7 @@ impl Cluster {
             repository: read.repository.map(Arc::new),
             deferred: read.deferred.into_iter().collect(),
             superseded_volumes: read.superseded_volumes.into_iter().collect(),
+            recovered_volumes: read.recovered_volumes.map(FromIterator::from_iter),
             replaced: read
                 .replaced
                 .into_iter()
@@ -278,6 +283,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         written_files: cluster.written_files.iter().collect(),
         deferred: cluster.deferred.iter().collect(),
         superseded_volumes: cluster.superseded_volumes.iter().collect(),
+        recovered_volumes: cluster.recovered_volumes.as_ref().map(Vec::from_iter),
         replaced: cluster.replaced.values().collect(),
         watched_volumes: cluster.watched_volumes.iter().collect(),
         retired: cluster

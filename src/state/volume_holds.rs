@@ -2,7 +2,7 @@
 //!
 //! | hold | begins when | ends when |
 //! | --- | --- | --- |
-//! | lost | a protected volume's node is removed, or no longer has it | it is restored or removed, or its node has it again |
+//! | lost | a protected volume's node is removed, or no longer has it; or a recovered state finds only its copy | it is restored or removed, or its node has it again |
 //! | unconfirmed | the state is recovered from a backup or from one manager | the nodes have reported where its data is |
 //!
 //! A user ends either by creating the volume on a node.
@@ -13,13 +13,17 @@ use std::collections::BTreeSet;
 
 use flotilla_model::{
     Hold, Node, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
+    VolumeSpec,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Change, Cluster, DeferredJob, Refusal, deferred, nodes, placements, protection, superseded,
-    tasks, volume_moves,
+    tasks, volume_moves, volumes,
 };
+
+/// Stands for the node of a lost volume. No node can have this name.
+const UNKNOWN_NODE: &str = "(unknown)";
 
 /// Where a volume's data is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +84,8 @@ pub fn check_node(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
 /// Prepares a recovered state. Holds the volumes that may be on other nodes by now: those that are protected, and those
 /// in a move. Moves are not resumed, because they would replace the data at their destinations.
 pub fn hold_recovered(cluster: &mut Cluster) {
+    let known = protection::volumes(cluster).map(|it| it.spec.name.clone());
+    cluster.recovered_volumes = Some(known.collect());
     let mut names = volume_moves::abandon_all(cluster);
     names.extend(protection::volumes(cluster).map(|it| it.spec.name.clone()));
     let sources = cluster
@@ -111,6 +117,31 @@ pub fn hold_recovered(cluster: &mut Cluster) {
     }
 }
 
+/// Returns true if the state comes from a backup, or from one of several managers.
+pub const fn was_recovered(cluster: &Cluster) -> bool {
+    cluster.recovered_volumes.is_some()
+}
+
+/// Returns true if a copy with this pairing belongs to a volume whose record was lost in a recovery, and not removed.
+pub fn is_unknown(cluster: &Cluster, name: &str, pairing: u64) -> bool {
+    let known = cluster.recovered_volumes.as_ref();
+    known.is_some_and(|it| !it.contains(name))
+        && cluster.volume(Realm::DEFAULT, name).is_none()
+        && i128::from(pairing) < i128::from(cluster.log_started_at().as_microsecond())
+}
+
+pub(super) fn hold_unknown(cluster: &mut Cluster, name: String) -> Change {
+    if cluster.volume(Realm::DEFAULT, &name).is_none()
+        && let Some(known) = &mut cluster.recovered_volumes
+        && known.insert(name.clone()).is_none()
+    {
+        let (spec, origin) = (VolumeSpec::plain(&name), VolumeOrigin::Requested);
+        let volume = volumes::new_volume(cluster, Realm::DEFAULT, None, spec, origin);
+        cluster.put_volume(lost(&volume, UNKNOWN_NODE.to_owned()));
+    }
+    Change::Volume(name)
+}
+
 /// Returns the record of a protected volume whose data was on the node with this name.
 pub(super) fn lost(volume: &Volume, node: String) -> Volume {
     Volume {
@@ -119,8 +150,8 @@ pub(super) fn lost(volume: &Volume, node: String) -> Volume {
         origin: VolumeOrigin::Requested,
         protection: Protection {
             standby: None,
-            identity: None,
             installing: None,
+            was_lost: volume.protection.backed_up.is_some(),
             hold: Some(Hold::Lost {
                 node,
                 is_restoring: false,
@@ -161,6 +192,14 @@ pub(super) fn choose(cluster: &mut Cluster, name: &str, node: NodeId) -> Result<
     Ok(())
 }
 
+/// Ends a hold, because a user or a restore has created the volume on a node.
+pub(super) fn end(own: &mut Protection) {
+    if let Some(Hold::Lost { is_restoring, .. }) = own.hold.take() {
+        own.identity = None;
+        own.was_lost &= !is_restoring;
+    }
+}
+
 pub(super) fn locate(
     cluster: &mut Cluster,
     name: String,
@@ -180,8 +219,7 @@ pub(super) fn locate(
         protection::next_number(cluster, &before.protection),
         &mut volume.protection,
     );
-    // What turns up in place of a lost volume may be a new, empty one.
-    own.has_moved &= before.location.bound().is_some() || found.promoted.is_some();
+    own.was_lost &= found.promoted.is_none();
     let recorded = own.standby.map(|it| (it.node, it.pairing));
     let copy = found.copy.filter(|it| cluster.node(it.0).is_some());
     own.identity.take_if(|_| copy.is_some() && copy != recorded);

@@ -76,7 +76,9 @@ pub(super) fn add_volume(
         },
     );
     // A request that names the node says which data counts.
-    volume.protection.hold.take_if(|_| on.is_some());
+    if on.is_some() {
+        crate::volume_holds::end(&mut volume.protection);
+    }
     cluster.put_volume(match on {
         Some(node) => placed(volume, node, is_created),
         None => volume,
@@ -317,7 +319,7 @@ fn is_mounted_on(cluster: &Cluster, realm: Realm, name: &str, node: NodeId) -> b
     })
 }
 
-fn new_volume(
+pub(super) fn new_volume(
     cluster: &Cluster,
     realm: Realm,
     team: Option<TeamName>,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use flotilla_engine::{Absence, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
 use flotilla_model::{Endpoint, Key, NO_NODES, NetworkId, NodeId, NodeName};
+use flotilla_planner::protection::copies;
 use flotilla_planner::reconcile::engine_facts;
 use flotilla_planner::requests::nodes::admission::{self, Member};
 use flotilla_planner::requests::nodes::bootstrap::contacts;
@@ -156,9 +157,18 @@ impl Nodes {
                 .filter_map(|it| Some((it.id, it.agent?.kind)))
                 .collect()
         });
-        let is_installing = flotilla_state::protection::installing_on(&self.core.cluster(), node)
-            .next()
-            .is_some();
+        let term = self.core.term();
+        let keeps_copies = self.core.view(|view| {
+            let statuses = term.agents.keeper_statuses(view);
+            match copies::last_on(view, &statuses, node).filter(|_| !force) {
+                Some(volume) => Err(Error::Conflict(format!(
+                    "node {} may have the only copy of volume {volume}: see `flotilla volume ls`, or use --force, which \
+                     leaves the copy on the node",
+                    view.node_name(node)
+                ))),
+                None => Ok(copies::must_outlast_node(view, &statuses, node)),
+            }
+        })?;
         let was_checked = self.core.cluster().image_records(node).is_some();
         self.core
             .commit(Command::RemoveNode { node, force })
@@ -168,7 +178,7 @@ impl Nodes {
                 &host,
                 self.core.cluster_id(),
                 agents,
-                is_installing,
+                keeps_copies,
             ))
             .await;
             if was_checked {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flotilla_model::Backoff;
 use flotilla_planner::protection::{Work, decide, next_step, whereabouts};
 use flotilla_runtime::clock;
-use flotilla_state::{Command, protection};
+use flotilla_state::{Command, protection, volume_holds};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
@@ -19,6 +19,8 @@ use crate::leader::term::Term;
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which the standbys of a node's volumes are reviewed.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval at which a cluster without protected volumes looks for standby copies.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 /// Each attempt may pause the volume's writers.
 const BACKUP_RETRY: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(15));
@@ -47,9 +49,7 @@ impl Protector {
         let mut running = FuturesUnordered::new();
         loop {
             if running.is_empty() {
-                this.core
-                    .until_state(|it| protection::volumes(it).next().is_some())
-                    .await;
+                this.until_needed().await;
             }
             for work in this.start_due(term) {
                 running.push(async move {
@@ -62,6 +62,16 @@ impl Protector {
                 Some(()) = running.next() => {}
                 () = tokio::time::sleep(ROUND_INTERVAL) => {}
             }
+        }
+    }
+
+    /// Waits until there may be work. Restored managers also look for the copies of volumes that they do not know.
+    async fn until_needed(&self) {
+        let protected = (self.core).until_state(|it| protection::volumes(it).next().is_some());
+        if volume_holds::was_recovered(&self.core.cluster()) {
+            let _ = tokio::time::timeout(SEARCH_INTERVAL, protected).await;
+        } else {
+            protected.await;
         }
     }
 
@@ -95,6 +105,10 @@ impl Protector {
                 }
             }
             Work::Locate(name) => self.locate(term, name).await,
+            Work::HoldUnknown(name) => {
+                let command = Command::HoldUnknownVolume { name: name.clone() };
+                self.core.commit_in(term, command).await.map(drop)
+            }
             Work::ChooseStandbys(node) => self.choose_standbys(term, *node).await.map(drop),
             Work::ReviewStandbys(node) | Work::SendImages(node) => {
                 self.review_standbys(term, *node).await

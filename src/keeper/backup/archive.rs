@@ -199,9 +199,11 @@ fn save_volume(
     let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
     let earlier = repository.own_snapshots(&path_of(volume), Some(source.created_millis))?;
     let last = earlier.last().map(Description::of).unwrap_or_default();
-    let is_replaced = (last.directory.as_ref())
-        .filter(|_| source.accepts_new_directory || !source.has_moved)
-        .is_some_and(|it| it.0 == staged.directory.0 && *it != staged.directory);
+    let is_replaced = last.directory.as_ref().is_some_and(|(node, identity)| {
+        let has_stayed =
+            *node == staged.directory.0 && (source.accepts_new_directory || !source.has_moved);
+        *identity != staged.directory.1 && (has_stayed || source.was_lost)
+    });
     let is_affected = lost.iter().any(|it| it.paths.contains(&path_of(volume)));
     let all = is_affected
         .then(|| repository.snapshots(&path_of(volume)))

@@ -91,6 +91,7 @@ struct Setup {
     clock_lag: Duration,
     last: u16,
     has_moved: bool,
+    was_lost: bool,
     directory: (&'static str, &'static str),
 }
 
@@ -122,6 +123,7 @@ impl Setup {
             clock_lag: Duration::ZERO,
             last: 2,
             has_moved: false,
+            was_lost: false,
             directory: ("node", "first"),
         }
     }
@@ -157,6 +159,7 @@ impl Setup {
             check_interval: Duration::ZERO,
             accepts_new_directory: false,
             has_moved: self.has_moved,
+            was_lost: self.was_lost,
             retention: Some(Retention {
                 last: self.last,
                 ..Retention::default()
@@ -241,6 +244,9 @@ fn a_failed_backup_changes_no_history_unless_the_retention_was_lowered() {
 fn a_recreated_volume_neither_expires_nor_hides_the_earlier_snapshots() {
     keeps_the_earlier_snapshots(|it| it.volumes.1 += 1);
     keeps_the_earlier_snapshots(|it| it.directory.1 = "second");
+    keeps_the_earlier_snapshots(|it| {
+        (it.directory, it.was_lost) = (("added again", "second"), true)
+    });
 }
 
 #[test]
@@ -252,6 +258,9 @@ fn a_moved_volume_continues_its_history() {
     }
     // It has left and returned between two backups.
     (setup.directory.1, setup.has_moved) = ("fourth", true);
+    setup.back_up(usize::MAX).unwrap();
+    // Its node was removed and added again.
+    (setup.directory.0, setup.was_lost) = ("c", true);
     setup.back_up(usize::MAX).unwrap();
     assert_eq!(setup.list().len(), 2);
     assert_eq!(setup.restored(), describe(&setup.fixture.volume));

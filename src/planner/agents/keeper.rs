@@ -5,15 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_model::{Hold, NodeId, Realm, Volume};
+use flotilla_model::{Hold, NodeId};
 use flotilla_state::{protection, superseded};
 use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
 
 use super::Plan;
 use super::ingress::remote_address;
-use crate::protection::{Statuses, check_interval, consistency, copy_of, has_keeper, pause_groups};
-use crate::view::{View, volumes};
+use crate::protection::{
+    Statuses, check_interval, consistency, copies, has_keeper, pause_groups, whereabouts,
+};
+use crate::view::View;
 
 /// The jobs in progress by ID, each with its node.
 pub type Jobs = BTreeMap<String, (NodeId, Job)>;
@@ -85,7 +87,7 @@ pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
             .into_iter()
             .flat_map(|it| it.copies.keys());
         own.discarded = copies
-            .filter(|it| is_obsolete(view, statuses, node, it))
+            .filter(|it| copies::is_obsolete(view, statuses, node, it))
             .cloned()
             .collect();
         (node, super::Configuration::Keeper(own))
@@ -112,11 +114,18 @@ fn add_volumes(view: &View<'_>, draft: &mut Draft) {
         if let Some(node) = volume.protection.installing.and(volume.location.bound()) {
             draft.on(node);
         }
+        if let Some(node) = whereabouts::returned_to(view, volume) {
+            draft.on(node).inspected.insert(name.clone());
+        }
         let Some(node) = volume.primary() else {
             continue;
         };
         if let Some(server) = server.filter(|_| options.backup.is_some()) {
             draft.on(node).backed_up.insert(name.clone());
+            // Otherwise its next backup would take any directory for the one that has arrived.
+            if volume.protection.has_moved {
+                draft.on(node).inspected.insert(name.clone());
+            }
             if let Some(server) = server {
                 draft.on(server);
             }
@@ -159,30 +168,4 @@ fn peer(view: &View<'_>, id: NodeId) -> Option<(String, Peer)> {
         key: node.keys.get(&Kind::Keeper)?.keys.current,
     };
     Some((id.to_string(), peer))
-}
-
-/// Returns true if a node's copy of a volume can be deleted: the volume is gone, or its data is safe elsewhere.
-fn is_obsolete(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &str) -> bool {
-    let Some(volume) = view.cluster.volume(Realm::DEFAULT, name) else {
-        // The record may be lost, and the volume may be on a node that is down.
-        let has_listed = |id| {
-            view.is_observable(id)
-                && view
-                    .inventory
-                    .node(id)
-                    .is_some_and(|it| it.volumes.is_known)
-        };
-        let is_complete = view.cluster.nodes().all(|it| has_listed(it.id));
-        return is_complete && volumes::volume_holders(view, name).is_empty();
-    };
-    let has_newer = |volume: &Volume| {
-        copy_of(statuses, volume).is_some_and(|it| it.age.is_some() && it.is_verified)
-    };
-    match volume.protection.standby {
-        _ if volume.protection.hold.is_some() => false,
-        Some(standby) => standby.node != node && has_newer(volume),
-        None => volume.primary().is_some_and(|primary| {
-            view.is_observable(primary) && (primary == node || !volume.is_replicated())
-        }),
-    }
 }

@@ -3,6 +3,7 @@
 //! | module | subject |
 //! | --- | --- |
 //! | [`failover`] | when a standby copy may be promoted |
+//! | [`copies`] | when a standby copy may be deleted |
 //! | [`backups`] | when backups are due, and where they are restored |
 //! | [`whereabouts`] | where the data is after a node's removal or a restore of the managers |
 //! | [`labels`] | labels for a volume that exists |
@@ -10,6 +11,7 @@
 //! | [`status`] | what operators see |
 
 pub mod backups;
+pub mod copies;
 pub mod failover;
 pub mod labels;
 pub mod names;
@@ -48,6 +50,8 @@ pub enum Work {
     Record(String),
     /// End the hold on a volume, whose [`whereabouts`] are known.
     Locate(String),
+    /// Record a volume as lost, because the managers know it only from a standby copy.
+    HoldUnknown(String),
     /// Choose the missing standbys for a node's volumes.
     ChooseStandbys(NodeId),
     /// Check that a node's work still fits on its standbys, and that they have its images.
@@ -69,6 +73,8 @@ pub fn decide(
     is_promoting: impl Fn(&String) -> bool,
 ) -> BTreeSet<Work> {
     let mut all: BTreeSet<_> = backups::due(view).into_iter().map(Work::BackUp).collect();
+    let unknown = copies::of_unknown_volumes(view, statuses);
+    all.extend(unknown.into_iter().map(Work::HoldUnknown));
     for volume in protection::volumes(view.cluster) {
         let name = &volume.spec.name;
         if let Some(found) = whereabouts::find(view, statuses, volume) {

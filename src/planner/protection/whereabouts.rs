@@ -5,9 +5,6 @@
 //!
 //! **Invariant**: nothing is decided while a node that may have newer data is silent, unless it is confirmed to be off.
 
-use std::sync::Arc;
-
-use flotilla_model::inventory::Node;
 use flotilla_model::{Hold, NodeId, Volume};
 use flotilla_state::superseded::is_superseded_volume;
 use flotilla_state::volume_holds::{self, Whereabouts};
@@ -25,12 +22,10 @@ pub fn find(
 ) -> Option<Result<Whereabouts, String>> {
     let name = &volume.spec.name;
     Some(match volume.protection.hold.as_ref()? {
-        Hold::Lost { node, is_restoring } => {
+        Hold::Lost { .. } => {
             let holders = volumes::volume_holders(view, name);
-            let is_back =
-                |it: &&&Arc<Node>| it.info.name.as_str() == node && view.is_observable(it.info.id);
-            match (holders.iter().find(is_back), holders.first()) {
-                (Some(back), _) if !is_restoring => Ok(Whereabouts::on(back.info.id)),
+            match (returned_to(view, volume), holders.first()) {
+                (Some(node), _) => recognise(view, statuses, volume, node),
                 (_, Some(other)) => Err(doubt(name, other.info.name.as_str())),
                 (_, None) => {
                     let why = volume_holds::check(view.cluster, volume.realm, name).err()?;
@@ -60,6 +55,20 @@ pub fn find(
             survey.whereabouts().map_err(waits)
         }
     })
+}
+
+/// Returns the former node of a lost volume, if it has a volume of that name again.
+pub fn returned_to(view: &View<'_>, volume: &Volume) -> Option<NodeId> {
+    let Some(Hold::Lost {
+        node,
+        is_restoring: false,
+    }) = &volume.protection.hold
+    else {
+        return None;
+    };
+    let holders = volumes::volume_holders(view, &volume.spec.name);
+    let former = holders.iter().find(|it| it.info.name.as_str() == node)?;
+    Some(former.info.id).filter(|it| view.is_observable(*it))
 }
 
 /// Returns the newest complete standby copy of a lost volume, and its node.
@@ -107,6 +116,25 @@ pub fn check_removal(found: &Found) -> Result<(), String> {
             Err(doubt(&found.name, holder.info.name.as_str()))
         }
         _ => Ok(()),
+    }
+}
+
+/// Accepts what a lost volume's former node has, once its keeper has found the same directory as before.
+fn recognise(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+    id: NodeId,
+) -> Result<Whereabouts, String> {
+    let (name, node) = (&volume.spec.name, view.node_name(id));
+    let recorded = volume.protection.identity.as_ref();
+    match statuses.get(&id).and_then(|it| it.inspected.get(name)) {
+        Some(Some(found)) if recorded.is_none_or(|it| it == found) => Ok(Whereabouts::on(id)),
+        Some(_) => Err(doubt(name, &node)),
+        None => Err(format!(
+            "node {node} has it again, but its keeper has not checked the directory yet. `docker volume create {node}/{name}` \
+             continues without that check"
+        )),
     }
 }
 

@@ -178,6 +178,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         2 => (0u8..3).prop_map(|name| protection::promote(&format!("v{name}"), 0, Vec::new())),
         1 => (0u8..3, on()).prop_map(|(name, node)| Command::LoseVolume { name: format!("v{name}"), node }),
+        1 => (0u8..3).prop_map(|name| Command::HoldUnknownVolume { name: format!("v{name}") }),
         1 => (0u8..3, on()).prop_map(|(name, node)| {
             let found = Whereabouts::on(node);
             Command::LocateVolume { name: format!("v{name}"), found }

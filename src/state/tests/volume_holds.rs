@@ -164,6 +164,25 @@ fn only_a_promoted_copy_continues_the_backups_of_a_lost_volume() {
             .cluster
             .volume(Realm::DEFAULT, "data")
             .expect("a record");
-        assert_eq!(volume.protection.has_moved, promoted.is_some());
+        assert_eq!(volume.protection.was_lost, promoted.is_none());
+    }
+}
+
+#[test]
+fn a_users_choice_starts_new_backups_but_a_restore_continues_them() {
+    for is_restored in [false, true] {
+        let mut world = replicated();
+        world.ok(step("data", ProtectionStep::BackedUp(second(0))));
+        world.ok(remove_node(1));
+        if is_restored {
+            world.ok(step("data", ProtectionStep::BeginRestore));
+        }
+        world.ok(Command::AddVolume {
+            spec: flotilla_model::VolumeSpec::plain("data"),
+            on: Some(node(2)),
+            is_created: true,
+        });
+        let volume = world.cluster.volume(Realm::DEFAULT, "data");
+        assert_eq!(volume.expect("a record").protection.was_lost, !is_restored);
     }
 }

@@ -66,6 +66,9 @@ pub struct Configuration {
     /// previous configuration for them, and reports [`Status::installed`].
     #[serde(default)]
     pub unconfirmed: BTreeSet<String>,
+    /// The volumes whose directories it records at once, and reports in [`Status::inspected`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub inspected: BTreeSet<String>,
     /// The keeper has it from its disk, so the leader may have cancelled its jobs long ago.
     #[serde(skip)]
     pub is_stored: bool,
@@ -320,6 +323,9 @@ pub struct Source {
     /// The volume has left its node since its last snapshot. If it is back, its new directory is no replacement.
     #[serde(default)]
     pub has_moved: bool,
+    /// The volume was lost since its last snapshot. Any other directory is a replacement, on whichever node.
+    #[serde(default)]
+    pub was_lost: bool,
     /// The snapshots to keep. `None` keeps all.
     pub retention: Option<Retention>,
     /// When the volume was created, in milliseconds since 1970. It tells volumes of the same name apart.
@@ -380,6 +386,9 @@ pub struct Status {
     /// The [identities](Primary::identity) of those among them that the node has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub identities: BTreeMap<String, String>,
+    /// The identities of [`Configuration::inspected`]; `None` for a volume whose directory is replaced or missing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub inspected: BTreeMap<String, Option<String>>,
     /// The results of the jobs that have started; `None` while one runs.
     pub jobs: BTreeMap<String, Option<Result<Outcome, String>>>,
 }

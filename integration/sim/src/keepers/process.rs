@@ -97,6 +97,7 @@ impl Process {
         Status {
             installed: Default::default(),
             identities: Default::default(),
+            inspected: Default::default(),
             key: PublicKey([0; 32]),
             problem: None,
             holds_writers: self.rounds.is_any_running() || !node.disk.stops.is_empty(),

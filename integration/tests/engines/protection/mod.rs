@@ -78,6 +78,11 @@ pub(crate) fn suite() -> Suite {
             "the_manual_recovers_from_a_total_loss",
             recovery::total_loss,
         ),
+        cluster_case("a_returning_node_must_have_the_data", recovery::added_again),
+        cluster_case(
+            "restored_managers_keep_unknown_copies",
+            recovery::unknown_volumes,
+        ),
         cluster_case("a_user_chooses_the_data_in_doubt", recovery::choice),
         cluster_case(
             "a_removed_nodes_copy_is_promoted",

@@ -12,7 +12,7 @@ use integration::s3::S3;
 use integration::wait;
 
 use super::examples::{MANUAL, deploy, in_task};
-use super::{contains, in_volume, use_directory};
+use super::{KEEPERS_VOLUME, contains, in_volume, use_directory};
 
 const PROJECT: &str = "services: {app: {image: busybox, command: [sleep, '1000'], stop_signal: KILL, restart: always, \
                        volumes: ['./data:/v']}}";
@@ -235,16 +235,84 @@ pub(crate) fn removed_primary(_: &Lab, cluster: &mut Cluster) -> Result<()> {
     let manager = cluster.manager.unix();
     cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
     in_volume(cluster, "data", "touch file")?;
-    wait_for_copy(&manager, "data")?;
+    let standby = wait_for_copy(&manager, "data")?
+        .standby
+        .context("no standby")?;
     cluster.flotilla("node rm --force host1")?.ok()?;
     wait_for(&manager, "data", "the advice", |it| {
         it.problems
             .concat()
             .contains("`flotilla volume promote data`")
     })?;
+    let refused = cluster.flotilla(&format!("node rm {standby}"))?;
+    contains(&refused.error_text()?, "the only copy of volume data")?;
     cluster.flotilla("volume promote data")?.ok()?;
     ensure!(in_volume(cluster, "data", "ls")? == "file");
     wait_for_copy(&manager, "data").map(drop)
+}
+
+/// A removed node is added again. One of its volumes has lost its disk meanwhile.
+pub(crate) fn added_again(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    for volume in ["intact", "empty"] {
+        cluster.ok(&format!(
+            "volume create --label com.flotilla.replica=1s host1/{volume}"
+        ))?;
+        in_volume(cluster, volume, "touch file")?;
+        wait_for_copy(&manager, volume)?;
+    }
+    cluster.flotilla("node rm --force host1")?.ok()?;
+    host.shell("cd /var/lib/docker/volumes/empty && mv _data gone && mkdir _data")?;
+    cluster
+        .flotilla(&format!("node add {}", host.tcp()))?
+        .ok()?;
+    wait_for_copy(&manager, "intact")?;
+    ensure!(status(&manager, "intact")?.node.as_deref() == Some("host1"));
+    wait_for(&manager, "empty", "the advice", |it| {
+        it.problems
+            .concat()
+            .contains("`docker volume rm host1/empty`")
+    })?;
+    cluster.ok("volume rm host1/empty")?;
+    cluster.flotilla("volume promote empty")?.ok()?;
+    for volume in ["intact", "empty"] {
+        ensure!(in_volume(cluster, volume, "ls")? == "file");
+    }
+    Ok(())
+}
+
+/// Two volumes are newer than the managers' backup, and their node is lost with the manager.
+pub(crate) fn unknown_volumes(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    cluster
+        .flotilla(&format!("backup {}", backup.display()))?
+        .ok()?;
+    for volume in ["data", "unwanted"] {
+        cluster.ok(&format!(
+            "volume create --label com.flotilla.replica=1s host1/{volume}"
+        ))?;
+        in_volume(cluster, volume, "touch file")?;
+        wait_for_copy(&cluster.manager.unix(), volume)?;
+    }
+    cluster.manager.kill()?;
+    lab.host(0).power_off()?;
+    restore_state(cluster, &backup, 2)?;
+    cluster.flotilla("node confirm-lost host1")?.ok()?;
+    cluster.flotilla("node rm --force host1")?.ok()?;
+    for volume in ["data", "unwanted"] {
+        wait_for(&cluster.manager.unix(), volume, "the advice", |it| {
+            it.problems.concat().contains("`flotilla volume promote")
+        })?;
+    }
+    cluster.flotilla("volume promote data")?.ok()?;
+    ensure!(in_volume(cluster, "data", "ls")? == "file");
+    cluster.ok("volume rm unwanted")?;
+    let copy = format!("test -e {KEEPERS_VOLUME}/copies/unwanted");
+    wait::until_true("the deletion of the copy", TIMEOUT, || {
+        Ok((1..3).all(|it| lab.host(it).shell(&copy).is_err()))
+    })?;
+    cluster.assert_output("volume ls -q", "data")
 }
 
 /// The destination of a move loses power before its data must have reached the disk.

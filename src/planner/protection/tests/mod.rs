@@ -1,5 +1,6 @@
 //! When copies are promoted and deleted, and when backups are due.
 
+mod last_copies;
 mod recovery;
 
 use std::time::Duration;
@@ -61,6 +62,7 @@ fn idle() -> Status {
         copies: BTreeMap::new(),
         installed: BTreeMap::new(),
         identities: BTreeMap::new(),
+        inspected: BTreeMap::new(),
         jobs: BTreeMap::new(),
     }
 }

@@ -143,12 +143,31 @@ fn the_newest_data_wins_and_doubt_waits() {
 
 #[test]
 fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
-    for (holder, is_restoring, expected) in [
-        (1, false, None),
-        (1, true, Some("`docker volume rm host1/data`")),
-        (2, false, Some("`docker volume create host2/data`")),
+    let (own, doubt) = (Some(Some("own")), Some("`docker volume rm host1/data`"));
+    for (holder, is_restoring, reported, expected) in [
+        (1, false, own, None),
+        (1, false, Some(Some("other")), doubt),
+        (1, false, Some(None), doubt),
+        (1, false, None, Some("has not checked")),
+        (1, true, own, doubt),
+        (2, false, own, Some("`docker volume create host2/data`")),
     ] {
         let (mut world, name) = (world("wait"), || "data".to_owned());
+        let (pairing, identity) = (
+            volume(&world).protection.standby.unwrap().pairing,
+            "own".to_owned(),
+        );
+        let step = ProtectionStep::Identify { pairing, identity };
+        world.apply(Command::ProtectVolume { name: name(), step });
+        let inspected = BTreeMap::from_iter(reported.map(|it| (name(), it.map(str::to_owned))));
+        let statuses = [(
+            node(holder),
+            Status {
+                inspected,
+                ..idle()
+            },
+        )]
+        .into();
         world.apply(Command::LoseVolume {
             name: name(),
             node: node(1),
@@ -159,7 +178,7 @@ fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
         }
         world.lists_volumes(holder, &json!([{"Name": "data", "Driver": "local"}]));
         world.view(|view| {
-            let why = whereabouts::find(view, &Statuses::new(), volume(&world))
+            let why = whereabouts::find(view, &statuses, volume(&world))
                 .unwrap()
                 .err();
             assert_eq!(why.is_some(), expected.is_some(), "{why:?}");
