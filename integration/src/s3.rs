@@ -46,10 +46,13 @@ impl S3 {
         // Each lab has its own address, so the default ports are free. The server's sockets go to a private /tmp.
         // With an idle timeout, a quick response leaves the connection open for that long, and an HTTP/1.0 client waits.
         // In a session of its own, it gets its share of the processors however many threads other cases run.
+        // The filer runs apart, because only then can it be given the master's full address. It is redirected from any
+        // other, after which the master may spin for good.
         let script = format!(
-            "mount -t tmpfs tmpfs /tmp && exec setsid \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
+            "mount -t tmpfs tmpfs /tmp || exit; setsid \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
              -master.telemetry=false -master.raftHashicorp -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 \
-             -volume.max=100 -s3 -s3.idleTimeout=0 -s3.port.iceberg=0 -s3.domainName={DOMAIN} -s3.config={path}/s3.json \
+             -volume.max=100 & exec setsid \"$0\" filer -defaultStoreDir={path} -ip={ip} -ip.bind={ip} \
+             -master={ip}:9333.19333 -s3 -s3.idleTimeout=0 -s3.port.iceberg=0 -s3.domainName={DOMAIN} -s3.config={path}/s3.json \
              -s3.port.https=8443 -s3.cert.file={path}/cert.pem -s3.key.file={path}/key.pem"
         );
         let mut server = Command::new("unshare");
