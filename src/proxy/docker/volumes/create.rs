@@ -52,18 +52,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         None => exchange.read_json().await?,
     };
     let body = volume_labels::normalise_create(&body)?.map_or(body, Into::into);
-    if let Ok(VolumeCreate {
-        name,
-        labels: Some(labels),
-        ..
-    }) = VolumeCreate::parse(&body)
-        && cluster
-            .volume(Realm::DEFAULT, &name)
-            .is_some_and(|it| exchange.peer.caller.sees(it.team.as_ref()))
-    {
-        let given = labels.iter().map(|(label, value)| (&**label, &**value));
-        let applied = proxy.manager.volumes.apply_labels(&name, given.collect());
-        applied.await.map_err(from_manager)?;
+    if let Ok(wanted) = VolumeCreate::parse(&body) {
+        apply_labels(proxy, &wanted.name, &wanted, &exchange.peer.caller).await?;
     }
     if let Some(host) = only {
         return create_on_single_node(proxy, &host, exchange, body).await;
@@ -90,7 +80,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         new = decide()?;
     }
     let name = match new {
-        NewVolume::CreateOn(node, spec) => create_on_node(proxy, spec, node, caller).await?,
+        NewVolume::CreateOn(node, spec) => {
+            let name = create_on_node(proxy, spec, node, caller).await?;
+            apply_labels(proxy, &name, &wanted, caller).await?;
+            name
+        }
         NewVolume::Record(spec, holder) => {
             let name = spec.name.clone();
             let added = manager.volumes.add_volume(spec, holder, caller).await;
@@ -134,6 +128,27 @@ async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Resu
     let volumes = &proxy.manager.volumes;
     let added = volumes.add_volume(spec, Some(host.info.id), caller);
     added.await.map_err(|error| create_error(name, error))
+}
+
+/// Gives an existing volume the protection labels of a request.
+async fn apply_labels(
+    proxy: &Proxy,
+    name: &str,
+    wanted: &VolumeCreate,
+    caller: &Caller,
+) -> Result<(), ApiError> {
+    let cluster = proxy.manager.cluster();
+    let volume = cluster.volume(Realm::DEFAULT, name);
+    let Some(labels) = wanted
+        .labels
+        .as_ref()
+        .filter(|_| volume.is_some_and(|it| caller.sees(it.team.as_ref())))
+    else {
+        return Ok(());
+    };
+    let given = labels.iter().map(|(label, value)| (&**label, &**value));
+    let applied = proxy.manager.volumes.apply_labels(name, given.collect());
+    applied.await.map_err(from_manager)
 }
 
 /// Creates a name as engines do: 64 hexadecimal digits.
