@@ -123,8 +123,11 @@ impl Store {
                 after: None,
             });
         }
+        let has_first = parts.iter().any(|it| it.before.is_none());
+        let file_system = has_first.then(|| files::FileSystem::before_writes(&self.directory));
         Ok(Transaction {
             store: self,
+            file_system: file_system.transpose()?,
             parts,
             offered,
             space: 0,
@@ -462,6 +465,8 @@ pub(crate) struct Transaction<'a> {
     /// The most disk space that applying the journals may take.
     space: u64,
     committed: Option<(PathBuf, Commit)>,
+    /// Open for a first copy, which has no journal.
+    file_system: Option<files::FileSystem>,
     _claim: Claim<'a>,
 }
 
@@ -531,7 +536,10 @@ impl Transaction<'_> {
             let path = store.path(&offer.volume);
             match before {
                 _ if before == after => discard_changes(&path)?,
-                None => files::sync_file_system(&path)?,
+                None => self
+                    .file_system
+                    .take()
+                    .map_or(Ok(()), files::FileSystem::sync)?,
                 Some(_) => {
                     Space::of(&path)?.require(self.space)?;
                     File::open(path.join(JOURNAL))?.sync_all()?;
