@@ -37,8 +37,10 @@ pub(crate) enum Request {
     Leases(Vec<leases::Request>),
     /// Begins to send a generation of volumes.
     Generation(Vec<Offer>),
-    /// Uses the repository in the other node's directory.
+    /// Uses the repository in whichever directory the other node serves. Version 0.3.0 sends this.
     Storage(Operation),
+    /// Uses the repository in this directory of the other node.
+    StorageIn(String, Operation),
 }
 
 trait Stream: Read + Write + Send {}

@@ -80,6 +80,11 @@ fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> Result<()> {
                 let directory = context.configuration().served_directory.clone();
                 remote::serve(&mut link, operation, directory)?;
             }
+            Request::StorageIn(path, operation) => {
+                // After a change of the repository, a job may still use the former one.
+                let directory = context.configuration().served_directory.clone();
+                remote::serve(&mut link, operation, directory.filter(|it| *it == path))?;
+            }
         }
     }
 }

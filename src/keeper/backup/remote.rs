@@ -16,16 +16,23 @@ use crate::link::{Link, Request};
 pub(super) struct Remote {
     identity: Identity,
     peer: Peer,
+    directory: String,
     link: Mutex<Option<Link>>,
     retry: Retry,
 }
 
 impl Remote {
     /// `timeout` is how long a request is repeated once the node has responded.
-    pub(super) fn new(identity: Identity, peer: Peer, timeout: Duration) -> Self {
+    pub(super) fn new(
+        identity: Identity,
+        peer: Peer,
+        directory: String,
+        timeout: Duration,
+    ) -> Self {
         Self {
             identity,
             peer,
+            directory,
             link: Mutex::default(),
             // The other node may be restarting, or may not know this node's key yet.
             retry: Retry::new(BRIEF, timeout),
@@ -33,7 +40,8 @@ impl Remote {
     }
 
     fn call(&self, operation: Operation, parts: &[&[u8]]) -> io::Result<Vec<u8>> {
-        let (request, mut kept) = (Request::Storage(operation), self.link.lock());
+        let request = Request::StorageIn(self.directory.clone(), operation);
+        let mut kept = self.link.lock();
         let response = self.retry.run(|| {
             let link = kept
                 .take()

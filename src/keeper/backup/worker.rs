@@ -63,9 +63,10 @@ fn storage(order: &Order, location: &Location) -> Result<Arc<dyn Storage>> {
         _ => retry::LONG,
     };
     Ok(match (location, &order.remote) {
-        (_, Some((seed, peer))) => Arc::new(remote::Remote::new(
+        (Location::Directory { path, .. }, Some((seed, peer))) => Arc::new(remote::Remote::new(
             Identity::new(seed)?,
             peer.clone(),
+            path.clone(),
             timeout,
         )),
         (Location::S3(bucket), _) => Arc::new(s3::S3::new(bucket, timeout)?),
