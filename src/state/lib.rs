@@ -135,7 +135,7 @@ pub struct Cluster {
     deferred: OrdSet<(NodeId, DeferredJob)>,
     /// Volumes on returned nodes that the cluster had replaced or removed.
     superseded_volumes: OrdSet<(NodeId, String)>,
-    /// In a recovered state, the protected volumes that it had, and those that were found since. Their removal is known.
+    /// In a recovered state, the volumes whose standby copies it knows: those that had one, and those found since.
     recovered_volumes: Option<OrdSet<String>>,
     /// Rescheduled containers that their former nodes keep.
     replaced: OrdMap<(NodeId, RequestId), Replaced>,

@@ -84,7 +84,10 @@ pub fn check_node(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
 /// Prepares a recovered state. Holds the volumes that may be on other nodes by now: those that are protected, and those
 /// in a move. Moves are not resumed, because they would replace the data at their destinations.
 pub fn hold_recovered(cluster: &mut Cluster) {
-    let known = protection::volumes(cluster).map(|it| it.spec.name.clone());
+    let has_copies =
+        |own: &Protection| own.standby.is_some() || own.installing.is_some() || own.hold.is_some();
+    let known = protection::volumes(cluster).filter(|it| has_copies(&it.protection));
+    let known = known.map(|it| it.spec.name.clone());
     cluster.recovered_volumes = Some(known.collect());
     let mut names = volume_moves::abandon_all(cluster);
     names.extend(protection::volumes(cluster).map(|it| it.spec.name.clone()));
@@ -122,12 +125,24 @@ pub const fn was_recovered(cluster: &Cluster) -> bool {
     cluster.recovered_volumes.is_some()
 }
 
-/// Returns true if a copy with this pairing belongs to a volume whose record was lost in a recovery, and not removed.
+/// Returns true if a copy with this pairing is older than a recovery, and the recovered state knew of no such copy.
 pub fn is_unknown(cluster: &Cluster, name: &str, pairing: u64) -> bool {
     let known = cluster.recovered_volumes.as_ref();
-    known.is_some_and(|it| !it.contains(name))
-        && cluster.volume(Realm::DEFAULT, name).is_none()
-        && i128::from(pairing) < i128::from(cluster.log_started_at().as_microsecond())
+    known.is_some_and(|it| !it.contains(name)) && is_before_log(cluster, pairing)
+}
+
+/// Returns true if a copy [is unknown](is_unknown), or if a lost volume was recorded because of such a copy.
+pub fn is_of_forgotten_original(cluster: &Cluster, name: &str, pairing: u64) -> bool {
+    let hold = cluster
+        .volume(Realm::DEFAULT, name)
+        .and_then(|it| it.protection.hold.as_ref());
+    is_unknown(cluster, name, pairing)
+        || (matches!(hold, Some(Hold::Lost { node, .. }) if node == UNKNOWN_NODE)
+            && is_before_log(cluster, pairing))
+}
+
+fn is_before_log(cluster: &Cluster, pairing: u64) -> bool {
+    i128::from(pairing) < i128::from(cluster.log_started_at().as_microsecond())
 }
 
 pub(super) fn hold_unknown(cluster: &mut Cluster, name: String) -> Change {

@@ -152,7 +152,16 @@ impl Rounds<'_> {
             });
             drop(known);
             let statuses = tracker.keeper_statuses(view);
-            let keepers = Some(keeper::plan(view, &statuses, &tracker.jobs.lock()));
+            let is_leaving = |node| {
+                let slot = self.slots.get(&(Kind::Keeper, node));
+                slot.is_some_and(|it| it.target.goal == Goal::Absent)
+            };
+            let keepers = Some(keeper::plan(
+                view,
+                &statuses,
+                &tracker.jobs.lock(),
+                is_leaving,
+            ));
             for (kind, plan) in [
                 (Kind::Ingress, ingress),
                 (Kind::Tunnel, tunnels),

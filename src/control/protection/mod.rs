@@ -29,7 +29,7 @@ use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
 use flotilla_model::{Caller, NodeId, Realm, RequestId, Volume};
 use flotilla_planner::protection::backups::{is_slow, sources};
-use flotilla_planner::protection::{Statuses, Work, status};
+use flotilla_planner::protection::{Statuses, Work, copies, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
 use flotilla_runtime::clock;
 use flotilla_state::protection::{self, ProtectionStep};
@@ -108,7 +108,14 @@ impl Protector {
                     || (it.spec.check_protectable().is_ok() && !is_anonymous(&it.spec.name))
             };
             let volumes: Vec<_> = match only_protected {
-                true => protection::volumes(view.cluster).collect(),
+                true => {
+                    let forgotten = copies::forgotten(view, statuses).map(|(_, it)| it);
+                    let mut all = Vec::from_iter(protection::volumes(view.cluster));
+                    all.extend(forgotten);
+                    all.sort_by_key(|it| &it.spec.name);
+                    all.dedup_by_key(|it| &it.spec.name);
+                    all
+                }
                 false => view.cluster.volumes().filter(is_listed).collect(),
             };
             let status = |volume: &&Arc<Volume>| {

@@ -90,6 +90,9 @@ impl Protector {
         else {
             return Ok(None);
         };
+        self.core
+            .view(|view| whereabouts::check_no_original(view, name))
+            .map_err(Error::Conflict)?;
         if !options.force {
             self.with_statuses(term, |view, statuses| {
                 whereabouts::check_all_copies_known(view, statuses, name)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flotilla_engine::ListKind;
 use flotilla_model::NodeId;
 use flotilla_planner::overlay::protocol::keeper::{Content, Installation, Job};
-use flotilla_planner::protection::{copy_of, keeper_obstacle, primary_status};
+use flotilla_planner::protection::{copies, copy_of, keeper_obstacle, primary_status};
 use flotilla_planner::scheduler::StandbyGroup;
 use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
@@ -46,6 +46,9 @@ impl Protector {
                 if before.map(|it| it.node) != Some(node)
                     && volume.options().replica.is_some()
                     && volume.protection.hold.is_none()
+                    && self.with_statuses(term, |view, statuses| {
+                        copies::may_begin(view, statuses, node, name)
+                    })
                 {
                     let (previous, node) = (before.map(|it| it.pairing), Some(node));
                     self.commit_step(term, name, ProtectionStep::SetStandby { previous, node })

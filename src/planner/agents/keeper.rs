@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_model::{Hold, NodeId};
-use flotilla_state::{protection, superseded};
+use flotilla_state::{protection, superseded, volume_holds};
 use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
 
@@ -33,10 +33,16 @@ impl Draft {
     }
 }
 
-/// Returns the plan.
-pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
+/// Returns the plan. `is_leaving` returns true for a node whose keeper the previous plan has left out.
+pub fn plan(
+    view: &View<'_>,
+    statuses: &Statuses,
+    jobs: &Jobs,
+    is_leaving: impl Fn(NodeId) -> bool,
+) -> Plan {
     let mut draft = Draft::default();
-    add_volumes(view, &mut draft);
+    add_volumes(view, statuses, &mut draft);
+    add_unattended(view, is_leaving, &mut draft);
     let unconfirmed = protection::volumes(view.cluster)
         .filter(|it| matches!(it.protection.hold, Some(Hold::Unconfirmed { .. })));
     let unconfirmed: BTreeSet<_> = unconfirmed.map(|it| it.spec.name.clone()).collect();
@@ -58,13 +64,18 @@ pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
             }
         }
     }
-    for node in view
-        .inventory
-        .switches
-        .all_agents(Kind::Keeper)
-        .map(|it| it.host.id)
-    {
-        if !unconfirmed.is_empty() || statuses.get(&node).is_none_or(|it| !it.is_idle()) {
+    let keepers = || {
+        view.inventory
+            .switches
+            .all_agents(Kind::Keeper)
+            .map(|it| it.host.id)
+    };
+    // An idle keeper may have the records by which the original of another's copy is recognised.
+    let is_surveying = !unconfirmed.is_empty()
+        || (volume_holds::was_recovered(view.cluster)
+            && keepers().any(|it| view.is_observable(it) && !statuses.contains_key(&it)));
+    for node in keepers() {
+        if is_surveying || statuses.get(&node).is_none_or(|it| !it.is_idle()) {
             draft.on(node);
         }
     }
@@ -105,7 +116,32 @@ pub fn poll_interval(configuration: &Configuration) -> Option<Duration> {
     (has_leases || !configuration.unconfirmed.is_empty()).then_some(Duration::from_secs(1))
 }
 
-fn add_volumes(view: &View<'_>, draft: &mut Draft) {
+/// Adds the nodes that may have copies, but no keeper to report them. Someone may have removed its container, or the node
+/// may have left the cluster for a while.
+fn add_unattended(view: &View<'_>, is_leaving: impl Fn(NodeId) -> bool, draft: &mut Draft) {
+    let is_any_lost = protection::volumes(view.cluster)
+        .any(|it| matches!(it.protection.hold, Some(Hold::Lost { .. })));
+    for node in view.cluster.nodes() {
+        let is_missing = node.keys.contains_key(&Kind::Keeper)
+            && !has_keeper(view, node.id)
+            && !is_leaving(node.id);
+        let has_volume = || {
+            view.inventory
+                .node(node.id)
+                .is_some_and(|it| it.volumes.has_keepers)
+        };
+        if is_missing || (is_any_lost && has_volume()) {
+            draft.on(node.id);
+        }
+    }
+}
+
+fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
+    for (_, volume) in copies::forgotten(view, statuses) {
+        if let Some(node) = volume.primary() {
+            draft.on(node).inspected.insert(volume.spec.name.clone());
+        }
+    }
     let server = protection::repository(view.cluster).map(|it| it.node);
     let groups = pause_groups(view, |it| it.protection.standby.is_some());
     for volume in protection::volumes(view.cluster) {

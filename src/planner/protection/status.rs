@@ -6,7 +6,8 @@ use flotilla_model::admin_api::VolumeStatus;
 use flotilla_state::protection;
 
 use super::{
-    Statuses, copy_of, failover, keeper_obstacle, missing_image, primary_status, whereabouts,
+    Statuses, copies, copy_of, failover, keeper_obstacle, missing_image, primary_status,
+    whereabouts,
 };
 use crate::view::View;
 
@@ -85,7 +86,7 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
         volume.primary(),
         volume.protection.standby.map(|it| it.node),
     );
-    let mut all = Vec::new();
+    let mut all = copies::disputes(view, statuses, &volume.spec.name);
     if options.backup.is_some() {
         match protection::repository(view.cluster) {
             None => all.push(

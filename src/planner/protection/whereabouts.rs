@@ -10,7 +10,7 @@ use flotilla_state::superseded::is_superseded_volume;
 use flotilla_state::volume_holds::{self, Whereabouts};
 use flotilla_switch_protocol::keeper::CopyStatus;
 
-use super::{Statuses, has_keeper};
+use super::{Statuses, copies, has_keeper};
 use crate::requests::volumes::lookup::Found;
 use crate::view::{View, volumes};
 
@@ -24,21 +24,24 @@ pub fn find(
     Some(match volume.protection.hold.as_ref()? {
         Hold::Lost { .. } => {
             let holders = volumes::volume_holders(view, name);
-            match (returned_to(view, volume), holders.first()) {
-                (Some(node), _) => recognise(view, statuses, volume, node),
-                (_, Some(other)) => Err(doubt(name, other.info.name.as_str())),
+            let (why, condition) = match (returned_to(view, volume), holders.first()) {
+                (Some(node), _) => match recognise(view, statuses, volume, node) {
+                    Err(why) => (why, "Without that volume"),
+                    found => return Some(found),
+                },
+                (_, Some(other)) => (doubt(name, other.info.name.as_str()), "Without that volume"),
                 (_, None) => {
                     let why = volume_holds::check(view.cluster, volume.realm, name).err()?;
-                    Err(match last_copy(view, statuses, name) {
-                        Some((node, _)) => format!(
-                            "{why}. Once nothing writes to the original, `flotilla volume promote {name}` continues on the copy \
-                             that node {} still has",
-                            view.node_name(node)
-                        ),
-                        None => why.to_string(),
-                    })
+                    (why.to_string(), "Once nothing writes to the original")
                 }
-            }
+            };
+            Err(match last_copy(view, statuses, name) {
+                Some((node, _)) => format!(
+                    "{why}. {condition}, `flotilla volume promote {name}` continues on the copy that node {} still has",
+                    view.node_name(node)
+                ),
+                None => why,
+            })
         }
         Hold::Unconfirmed { since } => {
             let survey = Survey {
@@ -71,7 +74,8 @@ pub fn returned_to(view: &View<'_>, volume: &Volume) -> Option<NodeId> {
     Some(former.info.id).filter(|it| view.is_observable(*it))
 }
 
-/// Returns the newest complete standby copy of a lost volume, and its node.
+/// Returns the newest complete standby copy of a lost volume, and its node. Copies that restored managers did not know come
+/// first, because a later one may be that of an empty replacement.
 pub fn last_copy<'a>(
     view: &View<'_>,
     statuses: &'a Statuses,
@@ -81,7 +85,9 @@ pub fn last_copy<'a>(
         .iter()
         .filter_map(|(node, it)| Some((*node, it.copies.get(name)?)));
     let usable = copies.filter(|(node, it)| it.age.is_some() && view.is_observable(*node));
-    usable.max_by_key(|(_, it)| it.pairing)
+    let is_forgotten =
+        |it: &CopyStatus| volume_holds::is_of_forgotten_original(view.cluster, name, it.pairing);
+    usable.max_by_key(|(_, it)| (is_forgotten(it), it.pairing))
 }
 
 /// Fails while a node that may have a newer copy of a lost volume is silent.
@@ -90,8 +96,7 @@ pub fn check_all_copies_known(
     statuses: &Statuses,
     name: &str,
 ) -> Result<(), String> {
-    let is_silent =
-        |id| !view.is_observable(id) || (has_keeper(view, id) && !statuses.contains_key(&id));
+    let is_silent = |id| !view.is_observable(id) || copies::is_silent(view, statuses, id);
     match view
         .cluster
         .nodes()
@@ -103,6 +108,12 @@ pub fn check_all_copies_known(
             silent.name
         )),
     }
+}
+
+/// Fails if a node has a volume with the name of a lost one. It may be the original, and still be written to.
+pub fn check_no_original(view: &View<'_>, name: &str) -> Result<(), String> {
+    let holders = volumes::volume_holders(view, name);
+    (holders.first()).map_or(Ok(()), |it| Err(doubt(name, it.info.name.as_str())))
 }
 
 /// Fails if a request to remove a lost volume would also delete data that its user may not know about.

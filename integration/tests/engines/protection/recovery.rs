@@ -12,7 +12,7 @@ use integration::s3::S3;
 use integration::wait;
 
 use super::examples::{MANUAL, deploy, in_task};
-use super::{KEEPERS_VOLUME, contains, in_volume, use_directory};
+use super::{KEEPERS_VOLUME, contains, in_volume, is_refused, use_directory};
 
 const PROJECT: &str = "services: {app: {image: busybox, command: [sleep, '1000'], stop_signal: KILL, restart: always, \
                        volumes: ['./data:/v']}}";
@@ -231,7 +231,7 @@ pub(crate) fn adopted_project(_: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A healthy node is removed, in the belief that the standby takes over.
-pub(crate) fn removed_primary(_: &Lab, cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn removed_primary(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let manager = cluster.manager.unix();
     cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
     in_volume(cluster, "data", "touch file")?;
@@ -243,6 +243,18 @@ pub(crate) fn removed_primary(_: &Lab, cluster: &mut Cluster) -> Result<()> {
         it.problems
             .concat()
             .contains("`flotilla volume promote data`")
+    })?;
+    // A new keeper has to report the copy, before anything deletes it.
+    let host = lab.host_named(&standby)?;
+    let keepers = || host.docker(&["ps", "-qf", "name=keeper"]);
+    let former = keepers()?;
+    host.docker(&["rm", "-f", former.trim()])?;
+    wait::until_true("a new keeper", TIMEOUT, || {
+        Ok(!keepers()?.trim().is_empty())
+    })?;
+    let promotion = "volume promote data --dry-run";
+    wait::until("its report", TIMEOUT, || {
+        cluster.flotilla(promotion)?.ok().map(Some)
     })?;
     let refused = cluster.flotilla(&format!("node rm {standby}"))?;
     contains(&refused.error_text()?, "the only copy of volume data")?;
@@ -273,6 +285,11 @@ pub(crate) fn added_again(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
             .concat()
             .contains("`docker volume rm host1/empty`")
     })?;
+    is_refused(
+        cluster,
+        "volume promote empty",
+        "node host1 has a volume empty",
+    )?;
     cluster.ok("volume rm host1/empty")?;
     cluster.flotilla("volume promote empty")?.ok()?;
     for volume in ["intact", "empty"] {
@@ -281,14 +298,16 @@ pub(crate) fn added_again(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Two volumes are newer than the managers' backup, and their node is lost with the manager.
+/// Three volumes got their standbys after the managers' backup, and their node is lost with the manager. The backup has
+/// a record of one of them.
 pub(crate) fn unknown_volumes(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup");
+    cluster.ok("volume create host1/known")?;
     cluster
         .flotilla(&format!("backup {}", backup.display()))?
         .ok()?;
-    for volume in ["data", "unwanted"] {
+    for volume in ["data", "unwanted", "known"] {
         cluster.ok(&format!(
             "volume create --label com.flotilla.replica=1s host1/{volume}"
         ))?;
@@ -299,20 +318,29 @@ pub(crate) fn unknown_volumes(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     lab.host(0).power_off()?;
     restore_state(cluster, &backup, 2)?;
     cluster.flotilla("node confirm-lost host1")?.ok()?;
+    wait_for(&cluster.manager.unix(), "known", "the advice", |it| {
+        it.problems
+            .concat()
+            .contains("from before the managers were restored")
+    })?;
     cluster.flotilla("node rm --force host1")?.ok()?;
-    for volume in ["data", "unwanted"] {
+    for volume in ["data", "unwanted", "known"] {
         wait_for(&cluster.manager.unix(), volume, "the advice", |it| {
             it.problems.concat().contains("`flotilla volume promote")
         })?;
     }
-    cluster.flotilla("volume promote data")?.ok()?;
-    ensure!(in_volume(cluster, "data", "ls")? == "file");
+    for volume in ["data", "known"] {
+        cluster
+            .flotilla(&format!("volume promote {volume}"))?
+            .ok()?;
+        ensure!(in_volume(cluster, volume, "ls")? == "file");
+    }
     cluster.ok("volume rm unwanted")?;
     let copy = format!("test -e {KEEPERS_VOLUME}/copies/unwanted");
     wait::until_true("the deletion of the copy", TIMEOUT, || {
         Ok((1..3).all(|it| lab.host(it).shell(&copy).is_err()))
     })?;
-    cluster.assert_output("volume ls -q", "data")
+    cluster.assert_output("volume ls -q", "data\nknown")
 }
 
 /// The destination of a move loses power before its data must have reached the disk.

@@ -87,9 +87,76 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     assert_eq!(outcome(&world), (work, vec!["data", "removed"]));
     world.apply(Command::HoldUnknownVolume { name });
     assert_eq!(outcome(&world), (vec![], vec!["data", "removed"]));
+    let (mut both, mut newer) = (statuses.clone(), statuses[&node(2)].clone());
+    newer
+        .copies
+        .values_mut()
+        .for_each(|it| it.pairing = u64::MAX);
+    both.insert(node(3), newer);
+    let chosen = world.view(|view| whereabouts::last_copy(view, &both, "unknown").map(|it| it.0));
+    assert_eq!(chosen, Some(node(2)));
     world.apply(remove("unknown"));
     assert_eq!(
         outcome(&world),
         (vec![], vec!["data", "removed", "unknown"])
     );
+}
+
+#[test]
+fn a_forgotten_copy_stays_until_its_original_is_recognised() {
+    for (found, is_given_up, is_kept) in [
+        (None, false, true),
+        (Some("other"), false, true),
+        (Some("own"), false, false),
+        (Some("other"), true, false),
+    ] {
+        let mut statuses = report(&world("wait"), |it| it.identity = Some("own".to_owned()));
+        let inspected = [("data".to_owned(), found.map(str::to_owned))].into();
+        statuses.insert(
+            node(1),
+            Status {
+                inspected,
+                ..idle()
+            },
+        );
+        let mut world = World::swarm(&[Resources::ZERO; 3]);
+        let (spec, on, is_created) = (VolumeSpec::plain("data"), Some(node(1)), true);
+        world.apply(Command::AddVolume {
+            spec,
+            on,
+            is_created,
+        });
+        world.lists_volumes(1, &json!([{"Name": "data", "Driver": "local"}]));
+        world
+            .cluster
+            .begin_log_at(Timestamp::from_second(1 << 32).unwrap());
+        hold_recovered(&mut world.cluster);
+        if is_given_up {
+            let overrides = [("com.flotilla.replica".to_owned(), "off".to_owned())].into();
+            let step = ProtectionStep::SetOverrides {
+                overrides,
+                changes_fencing: false,
+            };
+            world.apply(Command::ProtectVolume {
+                name: "data".to_owned(),
+                step,
+            });
+        }
+        world.view(|view| {
+            assert_eq!(
+                copies::is_obsolete(view, &statuses, node(2), "data"),
+                !is_kept,
+                "{found:?}"
+            );
+            assert_eq!(
+                copies::may_begin(view, &statuses, node(3), "data"),
+                !is_kept
+            );
+            let problems = status::of(view, &statuses, volume(&world), Vec::new()).problems;
+            assert_eq!(
+                problems.concat().contains("host2 has a standby copy"),
+                is_kept
+            );
+        });
+    }
 }

@@ -411,7 +411,8 @@ fn a_former_standby_keeps_its_copy_until_the_new_one_is_verified() {
         // A job keeps the third node in the plan.
         let job = flotilla_switch_protocol::keeper::Job::Flush(BTreeSet::new());
         let jobs = [(String::new(), (node(3), job))].into();
-        let plan = world.view(|view| crate::agents::keeper::plan(view, &statuses, &jobs));
+        let plan =
+            world.view(|view| crate::agents::keeper::plan(view, &statuses, &jobs, |_| false));
         let discards = |number| match &plan[&node(number)] {
             crate::agents::Configuration::Keeper(own) => own.discarded.contains("data"),
             other => panic!("{other:?}"),
