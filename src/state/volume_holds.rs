@@ -165,6 +165,11 @@ pub(super) fn lost(volume: &Volume, node: String) -> Volume {
         origin: VolumeOrigin::Requested,
         protection: Protection {
             standby: None,
+            // Until a promoted copy is installed, its node has older data or none. No directory has this identity.
+            identity: match volume.protection.installing {
+                Some(_) => Some(String::new()),
+                None => volume.protection.identity.clone(),
+            },
             installing: None,
             was_lost: volume.protection.backed_up.is_some(),
             hold: Some(Hold::Lost {

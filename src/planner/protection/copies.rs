@@ -141,8 +141,10 @@ pub fn must_outlast_node(view: &View<'_>, statuses: &Statuses, node: NodeId) -> 
     let is_unreported = |it: &Volume| primary_status(statuses, it).is_none();
     let is_needed = |it: &Volume| {
         let is_standby = it.protection.standby.is_some_and(|it| it.node == node);
-        (it.location.bound() == Some(node)
-            && (it.is_kept_in_prunes() || it.protection.installing.is_some()))
+        // A keeper with a failing disk may not report its copy.
+        it.protection.hold.is_some()
+            || (it.location.bound() == Some(node)
+                && (it.is_kept_in_prunes() || it.protection.installing.is_some()))
             || (is_standby && is_unreported(it))
     };
     is_silent(view, statuses, node)

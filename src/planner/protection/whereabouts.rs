@@ -96,7 +96,16 @@ pub fn check_all_copies_known(
     statuses: &Statuses,
     name: &str,
 ) -> Result<(), String> {
-    let is_silent = |id| !view.is_observable(id) || copies::is_silent(view, statuses, id);
+    let is_unreported = |id| match statuses.get(&id) {
+        // It may have failed to open its copies.
+        Some(status) => status.problem.is_some() && !status.copies.contains_key(name),
+        None => view
+            .inventory
+            .node(id)
+            .is_some_and(|it| it.volumes.has_keepers),
+    };
+    let is_silent =
+        |id| !view.is_observable(id) || copies::is_silent(view, statuses, id) || is_unreported(id);
     match view
         .cluster
         .nodes()
@@ -104,7 +113,7 @@ pub fn check_all_copies_known(
     {
         None => Ok(()),
         Some(silent) => Err(format!(
-            "node {} does not respond, and may have a newer copy of volume {name}: wait for it, or use --force",
+            "node {} has not reported its copies, and may have a newer one of volume {name}: wait for it, or use --force",
             silent.name
         )),
     }

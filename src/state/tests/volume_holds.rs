@@ -186,3 +186,23 @@ fn a_users_choice_starts_new_backups_but_a_restore_continues_them() {
         assert_eq!(volume.expect("a record").protection.was_lost, !is_restored);
     }
 }
+
+#[test]
+fn a_node_that_has_not_installed_its_copy_is_not_recognised() {
+    let mut world = replicated();
+    world.ok(remove_node(1));
+    let found = Whereabouts {
+        promoted: Some(1),
+        ..Whereabouts::on(node(2))
+    };
+    world.ok(Command::LocateVolume {
+        name: "data".to_owned(),
+        found,
+    });
+    world.ok(remove_node(2));
+    let volume = world.cluster.volume(Realm::DEFAULT, "data");
+    assert_eq!(
+        volume.expect("a record").protection.identity.as_deref(),
+        Some("")
+    );
+}

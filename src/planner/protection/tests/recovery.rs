@@ -200,6 +200,10 @@ fn a_silent_node_may_have_the_newest_copy() {
         world.view(|view| whereabouts::check_all_copies_known(view, &Statuses::new(), "data"))
     };
     assert_eq!(check(&world), Ok(()));
+    let problem = Some("the disk fails".to_owned());
+    let failing = [(node(2), Status { problem, ..idle() })].into();
+    let checked = world.view(|view| whereabouts::check_all_copies_known(view, &failing, "data"));
+    assert!(checked.is_err_and(|why| why.contains("host2")));
     world.loses(3);
     assert!(check(&world).is_err_and(|why| why.contains("host3")));
 }
