@@ -2,6 +2,9 @@
 //!
 //! `docker pause` would mark a container unhealthy until its next health check, and needs an engine that responds.
 //!
+//! An engine thaws a container in order to kill it, and all processes but the first would run again for a moment. So fenced
+//! processes also get `SIGSTOP`, which takes effect only at such a thaw. `SIGCONT` withdraws it before a fence ends.
+//!
 //! **Invariant**: a pause is recorded before it begins, so that the next keeper can end it without the engine. That keeper
 //! [adopts](Freezer::adopt) any freeze without a record. A container that a user has paused is never thawed.
 
@@ -13,6 +16,7 @@ use std::{fs, io, thread};
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Engine, Writer};
@@ -75,8 +79,7 @@ impl Freezer {
     }
 
     pub(crate) fn end_inherited_pauses(&self) {
-        let is_inherited = |reason: &Reason| self.inherited.iter().any(|it| it.contains(reason));
-        drop(self.thaw_where(|it| matches!(it, Reason::Copy(_)) && is_inherited(it)));
+        drop(self.thaw_where(|it| matches!(it, Reason::Copy(_)) && self.is_inherited(it)));
     }
 
     /// Takes the frozen ones among the writers of each volume for fenced, unless their engine has paused them. A watchdog
@@ -115,7 +118,11 @@ impl Freezer {
             if is_new && is_pause {
                 files::save_volatile(&self.file, &*frozen)?;
             }
-            let result = set(cgroup, true);
+            let result = if is_pause {
+                set(cgroup, true)
+            } else {
+                fence(cgroup)
+            };
             // A fence must hold even if the disk is full or hangs.
             if is_new && !is_pause {
                 self.record(&frozen);
@@ -203,11 +210,24 @@ impl Freezer {
         }
     }
 
+    fn is_inherited(&self, reason: &Reason) -> bool {
+        self.inherited.iter().any(|it| it.contains(reason))
+    }
+
     fn thaw_where(&self, has_ended: impl Fn(&Reason) -> bool) -> MutexGuard<'_, Frozen> {
         let mut frozen = self.frozen.lock();
         if (frozen.values()).any(|it| it.is_empty() || it.iter().any(&has_ended)) {
             frozen.retain(|cgroup, reasons| {
+                let is_fence = |it: &Reason| matches!(it, Reason::Fence(_));
+                // The watchdog may have turned an earlier keeper's pause into a fence.
+                let was_fenced = reasons
+                    .iter()
+                    .any(|it| is_fence(it) || self.is_inherited(it));
+                let had = reasons.len();
                 reasons.retain(|it| !has_ended(it));
+                if was_fenced && reasons.len() < had && !reasons.iter().any(is_fence) {
+                    signal_all(cgroup, Signal::CONT);
+                }
                 !reasons.is_empty() || set(cgroup, false).is_err()
             });
             self.announce(&frozen);
@@ -269,6 +289,29 @@ pub(super) fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
     unless_ended(fs::write(cgroup.join(file), value))
 }
 
+/// Freezes a cgroup so that its processes stay stopped if anything else thaws it.
+pub(super) fn fence(cgroup: &Path) -> io::Result<()> {
+    set(cgroup, true)?;
+    signal_all(cgroup, Signal::STOP);
+    Ok(())
+}
+
+/// Signals the processes of a cgroup and of those below it. Any of them may end meanwhile.
+fn signal_all(cgroup: &Path, signal: Signal) {
+    let listed = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
+    for pid in listed
+        .lines()
+        .filter_map(|it| Pid::from_raw(it.parse().ok()?))
+    {
+        let _ = kill_process(pid, signal);
+    }
+    for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|it| it.is_dir()) {
+            signal_all(&entry.path(), signal);
+        }
+    }
+}
+
 /// Returns nothing for a process or a cgroup that is gone.
 fn unless_ended<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result.as_ref().err().and_then(Errno::from_io_error) {
@@ -277,7 +320,7 @@ fn unless_ended<T: Default>(result: io::Result<T>) -> io::Result<T> {
     }
 }
 
-fn is_requested(cgroup: &Path) -> bool {
+pub(super) fn is_requested(cgroup: &Path) -> bool {
     has_line(cgroup, "freezer.self_freezing", "1") || has_line(cgroup, "cgroup.freeze", "1")
 }
 
@@ -351,8 +394,23 @@ mod tests {
         thread::sleep(POLL_INTERVAL * 200);
         assert_eq!(written(), before);
         freezer.thaw(&reason);
-        while written() == before {
-            thread::sleep(POLL_INTERVAL);
+        let resumes = |before| {
+            while written() == before {
+                thread::sleep(POLL_INTERVAL);
+            }
+        };
+        resumes(before);
+
+        let fence = Reason::Fence(String::new());
+        for is_thawed_by_engine in [false, true] {
+            freezer.freeze(&fence, &writers).unwrap();
+            freezer.wait(&fence);
+            let before = written();
+            set(&writers[0].cgroup, !is_thawed_by_engine).unwrap();
+            thread::sleep(POLL_INTERVAL * 200);
+            assert_eq!(written(), before);
+            freezer.thaw(&fence);
+            resumes(before);
         }
         child.kill().and_then(|()| child.wait()).unwrap();
     }

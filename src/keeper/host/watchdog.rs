@@ -132,8 +132,11 @@ fn carry_out(actions: &Actions, writers: &Writers) {
     for cgroup in actions.thaw.iter().filter(|it| !is_fenced(it)) {
         let _ = freezer::set(cgroup, false);
     }
-    for writer in fenced {
-        let _ = freezer::set(&writer.cgroup, true);
+    for Writer { cgroup, .. } in fenced {
+        // No keeper would withdraw the signals from a container that a user has paused.
+        if actions.thaw.contains(cgroup) || !freezer::is_requested(cgroup) {
+            let _ = freezer::fence(cgroup);
+        }
     }
 }
 

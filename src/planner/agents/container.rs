@@ -13,7 +13,7 @@ use crate::overlay::ENTRYPOINT;
 use crate::sockets::host_directory;
 
 /// What a keeper needs to read and write files of any owner, with their attributes, to see which files the
-/// processes of containers have open, and to end a hook.
+/// processes of containers have open, and to signal fenced processes and hooks.
 const KEEPER_CAPABILITIES: &[&str] = &[
     "CHOWN",
     "DAC_OVERRIDE",

@@ -39,6 +39,10 @@ pub(crate) fn suite() -> Suite {
         cluster_case("a_cron_schedule_backs_up_a_service", backups::schedule),
         cluster_case("databases_survive_power_cuts", replicas::power_cuts),
         cluster_case("a_cut_off_writer_stops_first", replicas::partition),
+        cluster_case(
+            "a_fenced_writer_dies_without_writing",
+            replicas::killed_writer,
+        ),
         cluster_case("a_crashed_keeper_leaves_a_fence", replicas::crashed_keeper),
         cluster_case("a_stopped_keeper_leaves_a_fence", replicas::stopped_keeper),
         cluster_case("an_engine_shuts_down_unfenced", replicas::shutdown),

@@ -75,6 +75,34 @@ pub(crate) fn partition(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     contains(&kept, &format!("{:.2}", stopped[0]))
 }
 
+/// The engine thaws a fenced container in order to kill it, and only then ends the processes other than the first.
+pub(crate) fn killed_writer(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let host = lab.host(0);
+    cluster.ok("volume create --label com.flotilla.replica=1s --label com.flotilla.failover=auto host1/data")?;
+    let script = "for n in $(seq 10); do while sleep 2; do echo $n >>/v/file; done & done; wait";
+    let id = cluster.ok(&format!(
+        "run -d --restart always -v data:/v busybox sh -c '{script}'"
+    ))?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    host.cut()?;
+    wait_for(&cluster.manager.unix(), "data", "the failover", |it| {
+        it.node.as_deref() != Some(host.name())
+    })?;
+    let size = || host.shell("stat -c %s /var/lib/docker/volumes/data/_data/file");
+    let before = size()?;
+    // This holds the engine's moment open for as long as the keeper takes to freeze the container again.
+    host.shell(&format!(
+        "find /sys/fs/cgroup -path '*{id}/freezer.state' -exec sh -c 'echo THAWED >$0' {{}} ';' \
+         -o -path '*{id}*/cgroup.freeze' -exec sh -c 'echo 0 >$0' {{}} ';'"
+    ))?;
+    host.heal()?;
+    wait::until_true("the former writer to end", TIMEOUT, || {
+        Ok(host.ps(&["-q", "-f", "volume=data"])?.is_empty())
+    })?;
+    ensure!(size()? == before, "the former writer resumed");
+    Ok(())
+}
+
 /// An engine that hangs restarts no keeper, and its node is soon lost.
 pub(crate) fn crashed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let (old, new) = start_writer(lab, cluster, "auto")?;
