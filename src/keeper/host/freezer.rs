@@ -118,11 +118,10 @@ impl Freezer {
             if is_new && is_pause {
                 files::save_volatile(&self.file, &*frozen)?;
             }
-            let result = if is_pause {
-                set(cgroup, true)
-            } else {
-                fence(cgroup)
-            };
+            let result = set(cgroup, true);
+            if !is_pause && result.is_ok() {
+                stop_all(cgroup);
+            }
             // A fence must hold even if the disk is full or hangs.
             if is_new && !is_pause {
                 self.record(&frozen);
@@ -201,6 +200,8 @@ impl Freezer {
 
     fn announce(&self, frozen: &Frozen) {
         let end = |(cgroup, reasons): (&PathBuf, &BTreeSet<Reason>)| match reasons.last()? {
+            // The earlier watchdog may have turned it into a fence.
+            reason if self.is_inherited(reason) => None,
             Reason::Copy(nanos) => Some((cgroup.clone(), Duration::from_nanos(*nanos))),
             // Fences are sorted last.
             Reason::Fence(_) => None,
@@ -289,11 +290,9 @@ pub(super) fn set(cgroup: &Path, is_frozen: bool) -> io::Result<()> {
     unless_ended(fs::write(cgroup.join(file), value))
 }
 
-/// Freezes a cgroup so that its processes stay stopped if anything else thaws it.
-pub(super) fn fence(cgroup: &Path) -> io::Result<()> {
-    set(cgroup, true)?;
+/// Makes the processes of a frozen cgroup stay stopped if anything else thaws it.
+pub(crate) fn stop_all(cgroup: &Path) {
     signal_all(cgroup, Signal::STOP);
-    Ok(())
 }
 
 /// Signals the processes of a cgroup and of those below it. Any of them may end meanwhile.

@@ -132,12 +132,12 @@ fn carry_out(actions: &Actions, writers: &Writers) {
     for cgroup in actions.thaw.iter().filter(|it| !is_fenced(it)) {
         let _ = freezer::set(cgroup, false);
     }
-    for Writer { cgroup, .. } in fenced {
-        // No keeper would withdraw the signals from a container that a user has paused.
-        if actions.thaw.contains(cgroup) || !freezer::is_requested(cgroup) {
-            let _ = freezer::fence(cgroup);
-        }
-    }
+    let mut cgroups = Vec::from_iter(fenced.iter().map(|it| &it.cgroup));
+    // No keeper would withdraw the signals from a container that a user has paused.
+    cgroups.retain(|it| actions.thaw.contains(it) || !freezer::is_requested(it));
+    // All are frozen first, because the engine may kill this process at any moment.
+    cgroups.retain(|it| freezer::set(it, true).is_ok());
+    cgroups.into_iter().for_each(|it| freezer::stop_all(it));
 }
 
 #[cfg(test)]

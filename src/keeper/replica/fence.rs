@@ -152,9 +152,11 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
     match (duty, &*writers) {
         (Duty::Release | Duty::Watch, _) => Ok(()),
         (Duty::Kill, []) => fence.release(volume),
-        (Duty::Kill, _) => writers
-            .iter()
-            .try_for_each(|it| context.host.engine.kill(&it.id)),
+        (Duty::Kill, _) => writers.iter().try_for_each(|it| {
+            // One that a user has paused is not fenced yet.
+            freezer::stop_all(&it.cgroup);
+            context.host.engine.kill(&it.id)
+        }),
     }
 }
 
