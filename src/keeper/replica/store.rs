@@ -124,7 +124,10 @@ impl Store {
             });
         }
         let has_first = parts.iter().any(|it| it.before.is_none());
-        let file_system = has_first.then(|| files::FileSystem::before_writes(&self.directory));
+        let file_system = has_first.then(|| {
+            fs::create_dir_all(&self.directory)?;
+            files::FileSystem::before_writes(&self.directory)
+        });
         Ok(Transaction {
             store: self,
             file_system: file_system.transpose()?,
