@@ -94,10 +94,15 @@ impl Process {
         };
         self.watchdog.on_heartbeat(heartbeat, now);
         let fenced = BTreeSet::from_iter((!node.fenced.is_empty()).then(|| VOLUME.to_owned()));
+        let inspected = (self.configuration.inspected.contains(VOLUME)).then(|| {
+            let mut is_replaced = false;
+            let identity = node.identify(|record, found| is_replaced = record.is_replaced(found));
+            (VOLUME.to_owned(), identity.ok().filter(|_| !is_replaced))
+        });
         Status {
             installed: Default::default(),
             identities: Default::default(),
-            inspected: Default::default(),
+            inspected: inspected.into_iter().collect(),
             key: PublicKey([0; 32]),
             problem: None,
             holds_writers: self.rounds.is_any_running() || !node.disk.stops.is_empty(),

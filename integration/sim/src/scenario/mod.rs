@@ -52,6 +52,7 @@
 //! | --- | --- |
 //! | `drain n1`, `activate n1` | sets a node's availability |
 //! | `confirm-lost n1` | confirms that a node is powered off |
+//! | `keepers` | runs a keeper in each keeper's container from now on |
 //! | `node-rm n1`, `node-add n1` | removes a node by force, or adds it |
 //! | `network-on n1 back` | creates an unmanaged network directly on an engine |
 //! | `build n1 it:1` | creates a new image with this tag directly on an engine |
@@ -336,6 +337,10 @@ impl Runner {
             ["new-term"] => world.begin_term().await,
             ["shut-down"] => world.begin_shutdown(),
             ["step-down"] => world.step_down().await,
+            ["keepers"] => drop(crate::keepers::Shared::start(
+                world,
+                raft_store::sim::SeededRng::new(0),
+            )),
             ["check"] => self.check().await,
             ["node-rm", node] => {
                 let words = self.client.remove_node(node).await.summary();
