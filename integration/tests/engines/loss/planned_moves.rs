@@ -1,5 +1,6 @@
 //! Planned operations: maintenance, drains, node removal and rebalancing.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -108,6 +109,14 @@ networks:
     holds_during(drain, || {
         let page = page(port).context("a request has failed")?;
         ensure!(page == "web", "the page is {page:?}");
+        // Compose would remove one of two containers with the same name.
+        let names =
+            cluster.ok("ps -a -f label=com.docker.compose.project=shop -f label=com.docker.compose.oneoff=False --format {{.Names}}")?;
+        let distinct: BTreeSet<_> = names.lines().collect();
+        ensure!(
+            distinct.len() == names.lines().count(),
+            "Compose sees {names}"
+        );
         for service in ["shop-web", "shop-writer"] {
             // Query the drained host first, so that a move between two queries is not miscounted.
             let each = lab.hosts().iter().map(|host| running(host, service));

@@ -18,6 +18,7 @@ use flotilla_model::{ContainerId, NodeId};
 use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
+use flotilla_state::Cluster;
 use http::StatusCode;
 use http::header::USER_AGENT;
 
@@ -51,6 +52,9 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         query.limit = limit.map(|_| usize::MAX);
     }
     let mut selected = select(proxy, &query, &context, !down.is_empty())?;
+    if query.compose_project().is_some() {
+        drop_replaced(&mut selected, &proxy.manager.cluster());
+    }
     if team.is_some() {
         let cluster = proxy.manager.cluster();
         selected.retain(|container| team_of(&cluster, container) == team);
@@ -134,6 +138,18 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut reply = reply::json(StatusCode::OK, body);
     missing.mark(&mut reply);
     Ok(reply)
+}
+
+/// Leaves out moving containers whose replacements are listed. Compose would count both, and remove the replacement as
+/// a surplus replica.
+fn drop_replaced(selected: &mut Vec<Arc<Container>>, cluster: &Cluster) {
+    // By request, because an engine may list a replacement before the cluster has recorded its ID.
+    let listed: BTreeSet<_> = selected.iter().filter_map(|it| it.request).collect();
+    selected.retain(|it| {
+        let replacement = cluster.replacement_of(it.id).map(|new| new.request);
+        let replacement = replacement.filter(|new| it.request != Some(*new));
+        it.superseded.is_some() || replacement.is_none_or(|new| !listed.contains(&new))
+    });
 }
 
 /// Caches tag resolutions for one response.
