@@ -103,6 +103,13 @@ impl Service {
         specs.find_map(|spec| Some((spec, spec.ingress(protocol, number)?)))
     }
 
+    /// Returns the spec from before an update that is paused because its tasks have failed.
+    pub fn fallback(&self) -> Option<&VersionedSpec> {
+        let is_paused = self.update.as_ref()?.state == UpdateState::Paused;
+        let previous = self.previous.as_ref();
+        previous.filter(|previous| is_paused && previous.version != self.spec.version)
+    }
+
     /// Returns true if the task was created from the current spec, and in the latest run of a job.
     pub fn is_current(&self, task: &Task) -> bool {
         task.spec_version == self.spec.version && task.job_iteration == self.job_iteration
@@ -207,6 +214,9 @@ pub struct Update {
     /// The number of new tasks that failed early.
     #[serde(default)]
     pub failures: u64,
+    /// True once a task of the new version has passed its trial period.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_proven: bool,
 }
 
 /// The state of an update. Clients see these names.

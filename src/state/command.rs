@@ -21,8 +21,9 @@ use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
 use crate::{
     ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
-    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SCOPED_SOCKETS,
-    SERVICES, ServiceChange, TLS_FILES, TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
+    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES,
+    SCOPED_SOCKETS, SERVICES, ServiceChange, TLS_FILES, TaskStep, TeamStep, UPLOADS,
+    VOLUME_RECOVERY,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -712,6 +713,13 @@ impl Command {
             Self::LoseVolume { .. }
             | Self::HoldUnknownVolume { .. }
             | Self::LocateVolume { .. } => VOLUME_RECOVERY,
+            Self::StepTasks { steps, .. } if steps.iter().any(TaskStep::needs_safe_updates) => {
+                SAFE_UPDATES
+            }
+            Self::UpdateService {
+                change: ServiceChange::Unchanged(_),
+                ..
+            } => SAFE_UPDATES,
             Self::StepMonitoring { .. } => MONITORING,
             Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
             Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,

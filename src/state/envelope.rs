@@ -48,6 +48,8 @@ pub const KEY_ROTATION: u32 = 8;
 pub const MONITORING: u32 = 9;
 /// The feature level that adds holds on volumes, and moves of the volumes of services.
 pub const VOLUME_RECOVERY: u32 = 10;
+/// The feature level at which updates try a new version first, and keep the last good spec.
+pub const SAFE_UPDATES: u32 = 10;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use flotilla_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, SAFE_MOVES, files, removals, rotation, tasks};
+use crate::{Cluster, SAFE_MOVES, SAFE_UPDATES, files, removals, rotation, tasks};
 
 /// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +45,8 @@ pub struct DesiredService {
 pub enum ServiceChange {
     /// Its tasks stay as they are, though their number may change.
     Settings(DesiredService),
+    /// The current spec is sent again. That resumes a paused update, and keeps the previous spec.
+    Unchanged(DesiredService),
     /// Its tasks are replaced.
     Tasks(DesiredService),
     /// The service is a job and runs again.
@@ -286,8 +288,11 @@ pub(super) fn update_service(
     let mut rollback = None;
     let mut is_kept = true;
     let runs_now = matches!(change, ServiceChange::JobRun(_));
+    let keeps_previous = keeps_previous(cluster, &before, &change);
     service.spec = match change {
-        ServiceChange::Settings(wanted) => versioned(wanted, before.spec.version),
+        ServiceChange::Settings(wanted) | ServiceChange::Unchanged(wanted) => {
+            versioned(wanted, before.spec.version)
+        }
         ServiceChange::Tasks(wanted) => versioned(wanted, next),
         ServiceChange::JobRun(wanted) | ServiceChange::NextJobRun(wanted) => {
             service.job_iteration = before.job_iteration.saturating_add(1);
@@ -313,9 +318,16 @@ pub(super) fn update_service(
     if service.spec.version != before.spec.version {
         service.is_in_run = runs_now;
     }
-    service.previous = Some(before.spec).filter(|_| is_kept);
+    let is_paused_on_trial = service.spec.version == before.spec.version
+        && before
+            .update
+            .as_ref()
+            .is_some_and(|it| it.state == UpdateState::Paused && !it.is_proven);
+    if !keeps_previous {
+        service.previous = Some(before.spec).filter(|_| is_kept);
+    }
     service.update = match service.job_iteration == before.job_iteration {
-        true => new_update(cluster, &service, rollback),
+        true => new_update(cluster, &service, rollback, is_paused_on_trial),
         false => None,
     };
     service.version = next;
@@ -323,6 +335,36 @@ pub(super) fn update_service(
     put_service(cluster, service);
     rotation::forget_retired_files(cluster);
     Ok(Change::Service(id))
+}
+
+/// Returns true if a rollback after this change should skip the current spec: it is the same, or its update has failed.
+fn keeps_previous(cluster: &Cluster, service: &Service, change: &ServiceChange) -> bool {
+    match change {
+        ServiceChange::Unchanged(_) => service.previous.is_some(),
+        ServiceChange::Settings(_) | ServiceChange::Tasks(_) => {
+            cluster.feature_level() >= SAFE_UPDATES
+                && (service.fallback().is_some() || has_failed_trial(cluster, service))
+        }
+        ServiceChange::JobRun(_)
+        | ServiceChange::NextJobRun(_)
+        | ServiceChange::Rollback { .. } => false,
+    }
+}
+
+/// Returns true if tasks of the current version have failed, and none has proven it.
+fn has_failed_trial(cluster: &Cluster, service: &Service) -> bool {
+    let is_failure = |task: &Arc<Task>| {
+        service.is_current(task)
+            && task.is_wanted()
+            && matches!(task.state, TaskState::Failed | TaskState::Rejected)
+    };
+    let update = service.update.as_ref();
+    update.is_some_and(|it| it.state == UpdateState::Updating && !it.is_proven)
+        && service
+            .previous
+            .as_ref()
+            .is_some_and(|it| it.version != service.spec.version)
+        && cluster.tasks_of(service.id).any(is_failure)
 }
 
 pub(super) fn scale_service(
@@ -345,7 +387,12 @@ pub(super) fn scale_service(
 }
 
 /// Returns the rolling update for tasks with another spec, or `None` if none is needed.
-fn new_update(cluster: &Cluster, service: &Service, rollback: Option<String>) -> Option<Update> {
+fn new_update(
+    cluster: &Cluster,
+    service: &Service,
+    rollback: Option<String>,
+    is_paused_on_trial: bool,
+) -> Option<Update> {
     // Tasks that exited on their own keep their desired state. Only the latest in each slot counts.
     let mut slots = BTreeMap::new();
     for task in cluster.tasks_of(service.id).filter(|task| task.is_wanted()) {
@@ -355,17 +402,26 @@ fn new_update(cluster: &Cluster, service: &Service, rollback: Option<String>) ->
         }
     }
     slots.retain(|_, task| task.spec_version != service.spec.version);
+    if cluster.feature_level() >= SAFE_UPDATES {
+        // An old task may still run beside its successor.
+        let live = cluster.tasks_of(service.id).filter(|task| task.is_live());
+        let outdated = live.filter(|task| task.spec_version != service.spec.version);
+        slots.extend(outdated.map(|task| (task.slot, task)));
+    }
     let state = match rollback {
         Some(_) => UpdateState::RollbackStarted,
         None => UpdateState::Updating,
     };
-    (!slots.is_empty() || rollback.is_some()).then(|| Update {
+    // Without an update, the failed version would count as complete.
+    let is_resumed = is_paused_on_trial && cluster.feature_level() >= SAFE_UPDATES;
+    (!slots.is_empty() || rollback.is_some() || is_resumed).then(|| Update {
         state,
         started_at: cluster.now,
         completed_at: None,
         message: rollback.unwrap_or_else(|| "update in progress".to_owned()),
         slots: slots.len() as u64,
         failures: 0,
+        is_proven: false,
     })
 }
 

@@ -41,6 +41,9 @@ pub enum TaskStep {
         /// Set if it is added because of a node loss.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         moved: Option<TaskMove>,
+        /// The task gets the previous spec, because the update to the current one is paused.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        uses_previous: bool,
     },
     /// The task is removed because its move is cancelled. Has no effect once the task was allowed to start.
     Cancel {
@@ -110,6 +113,11 @@ pub enum TaskStep {
     },
     /// Ends the run of a scheduled job.
     EndRun,
+    /// A task of the update's version has passed its trial period.
+    Proven {
+        /// [`VersionedSpec::version`](flotilla_model::VersionedSpec::version) of that task.
+        spec_version: u64,
+    },
     /// Changes the state of the rolling update.
     Update {
         /// The new state.
@@ -120,6 +128,17 @@ pub enum TaskStep {
 }
 
 impl TaskStep {
+    /// Returns true if the step needs the feature level [`SAFE_UPDATES`](crate::SAFE_UPDATES).
+    pub(super) const fn needs_safe_updates(&self) -> bool {
+        matches!(
+            self,
+            Self::Add {
+                uses_previous: true,
+                ..
+            } | Self::Proven { .. }
+        )
+    }
+
     /// Returns true if the step needs the feature level [`SAFE_MOVES`].
     pub(super) const fn needs_safe_moves(&self) -> bool {
         matches!(
@@ -171,7 +190,21 @@ pub(super) fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
             not_before,
             attempts,
             moved,
-        } => add_task(cluster, id, slot, desired, not_before, attempts, moved),
+            uses_previous,
+        } => {
+            if let Some(task) = new_task(cluster, id, slot, uses_previous) {
+                add_task(
+                    cluster,
+                    Task {
+                        desired,
+                        not_before,
+                        attempts,
+                        moved,
+                        ..task
+                    },
+                );
+            }
+        }
         TaskStep::Cancel { task } => {
             if let Some(task) = known(task).filter(|task| task.desired == TaskState::Ready) {
                 let cancelled = Task {
@@ -230,6 +263,11 @@ pub(super) fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
             services::edit_service(cluster, id, |job| job.job_planned = Some(planned))
         }
         TaskStep::EndRun => services::edit_service(cluster, id, |job| job.is_in_run = false),
+        TaskStep::Proven { spec_version } => services::edit_service(cluster, id, |service| {
+            if let Some(update) = &mut service.update {
+                update.is_proven |= service.spec.version == spec_version;
+            }
+        }),
         TaskStep::Update { state, message } => step_update(cluster, id, state, message),
     }
 }
@@ -246,57 +284,48 @@ fn begin_run(cluster: &mut Cluster, id: ServiceId, planned: Timestamp) {
     });
 }
 
-fn add_task(
-    cluster: &mut Cluster,
-    id: ServiceId,
-    slot: Slot,
-    desired: TaskState,
-    not_before: Option<Timestamp>,
-    attempts: Attempts,
-    moved: Option<TaskMove>,
-) {
-    let Some(service) = cluster.service(id).cloned() else {
-        return;
-    };
-    let version = services::next_change(cluster);
+/// Returns the service's next task, and stores the spec that it refers to.
+fn new_task(cluster: &mut Cluster, id: ServiceId, slot: Slot, uses_previous: bool) -> Option<Task> {
+    let service = cluster.service(id).cloned()?;
+    let previous = service.fallback().filter(|_| uses_previous);
+    if let Some(previous) = previous {
+        let text = Arc::new(previous.text.clone());
+        cluster.old_specs.insert((id, previous.version), text);
+    }
     let number = service.tasks_created + 1;
-    put_task(
-        cluster,
-        Task {
-            id: TaskId::nth(id, number),
-            version,
-            created_at: cluster.now,
-            updated_at: cluster.now,
-            service: id,
-            number,
-            slot,
-            attempts,
-            spec_version: service.spec.version,
-            job_iteration: service.job_iteration,
-            desired,
-            desired_since: cluster.now,
-            not_before,
-            state: TaskState::Pending,
-            state_since: cluster.now,
-            ran_at: None,
-            error: None,
-            exit_code: None,
-            node: match slot {
-                Slot::OnNode(node) => Some(node),
-                Slot::Replica(_) => None,
-            },
-            request: None,
-            moved,
+    Some(Task {
+        id: TaskId::nth(id, number),
+        version: services::next_change(cluster),
+        created_at: cluster.now,
+        updated_at: cluster.now,
+        service: id,
+        number,
+        slot,
+        attempts: Attempts::default(),
+        spec_version: previous.unwrap_or(&service.spec).version,
+        job_iteration: service.job_iteration,
+        desired: TaskState::Ready,
+        desired_since: cluster.now,
+        not_before: None,
+        state: TaskState::Pending,
+        state_since: cluster.now,
+        ran_at: None,
+        error: None,
+        exit_code: None,
+        node: match slot {
+            Slot::OnNode(node) => Some(node),
+            Slot::Replica(_) => None,
         },
-    );
+        request: None,
+        moved: None,
+    })
+}
+
+fn add_task(cluster: &mut Cluster, task: Task) {
+    let (id, number) = (task.service, task.number);
+    put_task(cluster, task);
     // The client-visible service version does not change.
-    services::put_service(
-        cluster,
-        Service {
-            tasks_created: number,
-            ..Service::clone(&service)
-        },
-    );
+    services::edit_service(cluster, id, |service| service.tasks_created = number);
 }
 
 /// Advances a task's desired state. Earlier states are ignored.

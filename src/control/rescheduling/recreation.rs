@@ -15,7 +15,7 @@ use api_compat::networks::members as network_members;
 use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineReply, Host, StartOutcome};
-use flotilla_model::inventory::{Container, tag_name};
+use flotilla_model::inventory::{Container, RunState, tag_name};
 use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::requests::containers::create::uses_exposed_ports;
@@ -473,6 +473,11 @@ impl Rescheduler {
             Ok(StartOutcome::Refused(error)) => Ok(EngineReply::refusal(&error)),
             Err(error) => Err(error),
         };
+        // A prune may have taken the container, which says nothing about its spec. Reconciliation ends its task.
+        let now = self.core.fleet.inventory.get(&id);
+        if placement.belongs_to_task() && now.is_none_or(|it| it.state == RunState::Removing) {
+            return Err(JobError::Pending("the container was removed"));
+        }
         let ended = self
             .services
             .end_if_refused(term, placement, TaskState::Failed, &outcome);

@@ -112,6 +112,7 @@ fn with_service() -> World {
         not_before: None,
         attempts: Attempts::default(),
         moved: None,
+        uses_previous: false,
     };
     world.apply(Command::StepTasks {
         service,

@@ -230,6 +230,7 @@ impl Watcher {
             }
             "start" => self.event_facts.entry(id).or_default().since.started = Some(at),
             "die" => self.event_facts.entry(id).or_default().since.finished = Some(at),
+            "kill" => self.event_facts.entry(id).or_default().signalled = Some(at),
             // Engines send the pause event before their lists show it. An inspect waits until they do.
             "pause" | "unpause" => self.inspects.push_back(id),
             "update" => self.invalidate_details(id),

@@ -93,6 +93,7 @@ struct CreateHold {
 struct EventFacts {
     created: Option<i64>,
     since: Since,
+    signalled: Option<i64>,
     details: Option<Details>,
 }
 

@@ -245,6 +245,7 @@ impl Watcher {
             started: event_facts.since.started.or(was.started),
             finished: event_facts.since.finished.or(was.finished),
         };
+        container.signalled = event_facts.signalled.or(before.and_then(|it| it.signalled));
         container.details = event_facts
             .details
             .or(before.and_then(|b| b.details.clone()));

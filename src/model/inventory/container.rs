@@ -29,6 +29,8 @@ use crate::{BadId, ContainerId, NetworkId, Protocol, PublishedPort, RequestId, R
 /// Shown instead of the image of a container that no engine has listed yet.
 const UNKNOWN_IMAGE: &str = "(not known)";
 const NANOS: i64 = 1_000_000_000;
+/// An exit within this time of a signal is taken to be its effect. An engine's default stop timeout is shorter.
+const SIGNAL_EFFECT_NANOS: u64 = 15_000_000_000;
 /// The accepted times in seconds since the Unix epoch, from 1843 to 2255. Sums and differences of such times in
 /// nanoseconds fit an `i64`, whatever an engine reports.
 const VALID_TIMESTAMPS: RangeInclusive<i64> = -4_000_000_000..=9_000_000_000;
@@ -147,6 +149,8 @@ pub struct Container {
     pub state: RunState,
     /// The times from which the age in its status is computed.
     pub since: Since,
+    /// The time at which a client of its engine last sent it a signal, if the manager saw the event.
+    pub signalled: Option<i64>,
     /// The cluster's request that created it, if its labels name one.
     pub request: Option<RequestId>,
     /// Set if the cluster has replaced or removed the container while its node was down.
@@ -261,6 +265,7 @@ impl Container {
                 * NANOS,
             state: RunState::read(&head.state),
             since: Since::default(),
+            signalled: None,
             request,
             superseded: None,
             details: None,
@@ -452,6 +457,15 @@ impl Container {
     /// Returns the health in its status: `starting`, `healthy`, `unhealthy`, or `none` without a health check.
     pub fn health(&self) -> &str {
         self.status.health()
+    }
+
+    /// Returns true if it has exited soon after a signal from a client, as in `docker stop`, `kill` or `rm -f`.
+    pub fn was_stopped_by_signal(&self) -> bool {
+        let times = self.signalled.zip(self.since.finished);
+        !self.state.is_up()
+            && times.is_some_and(|(signalled, finished)| {
+                finished.abs_diff(signalled) < SIGNAL_EFFECT_NANOS
+            })
     }
 
     /// Returns the exit code in its status.

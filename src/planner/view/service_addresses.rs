@@ -164,6 +164,7 @@ mod tests {
                 not_before: None,
                 attempts: Attempts::default(),
                 moved: None,
+                uses_previous: false,
             }]);
             let tasks = self.cluster.tasks_of(web());
             let task = tasks.max_by_key(|task| task.number).expect("added").clone();

@@ -170,6 +170,7 @@ fn retired_data_is_kept_for_old_tasks() {
             not_before: None,
             attempts: Attempts::default(),
             moved: None,
+            uses_previous: false,
         }]);
     }
     world.apply(rotate(1, 2, true)).expect("accepted");

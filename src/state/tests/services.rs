@@ -83,6 +83,7 @@ impl World {
             not_before: None,
             attempts: Attempts::default(),
             moved: None,
+            uses_previous: false,
         }]);
         let tasks = self.cluster.tasks_of(service(1));
         let task = tasks.max_by_key(|task| task.number).expect("added").clone();
@@ -105,6 +106,7 @@ fn a_reservation_for_another_slot_is_refused() {
         not_before: None,
         attempts: Attempts::default(),
         moved: None,
+        uses_previous: false,
     }]);
     let task = world.cluster.tasks_of(service(1)).next().expect("added");
     let task = Task::clone(task);

@@ -104,6 +104,7 @@ impl Pool {
             not_before: None,
             attempts: Attempts::default(),
             moved: None,
+            uses_previous: false,
         });
         self.world.apply(Command::StepTasks {
             service,

@@ -15,7 +15,7 @@ use flotilla_model::{Key, Owner, Placement, Service, ServiceId, Slot};
 use flotilla_state::{Cluster, changes};
 
 use super::update::{SlotAction, slot_action};
-use super::{ObservedTask, Plan, ServiceContext};
+use super::{ObservedTask, Plan, ServiceContext, trial};
 use crate::view::TaskObservation;
 
 /// The backlogs of the rolling updates in progress.
@@ -125,7 +125,8 @@ impl Backlog {
     fn new(context: &ServiceContext<'_>) -> Option<Self> {
         let parallelism = usize::try_from(context.update_config().parallelism).ok()?;
         let is_replicated = matches!(context.spec.mode, Mode::Replicated { .. });
-        (is_replicated && parallelism > 0 && is_updating(context.service)).then(|| Self {
+        let is_rolling = is_updating(context.service) && trial::is_proven(context);
+        (is_replicated && parallelism > 0 && is_rolling).then(|| Self {
             version: context.service.version,
             text: context.service.spec.text.clone(),
             spec: Arc::clone(&context.spec),
@@ -146,7 +147,11 @@ impl Backlog {
         let unsteady: BTreeSet<_> = unsteady.map(|seen| seen.task.slot).collect();
         self.active.retain(|slot| {
             let tasks = context.tasks_in(*slot);
-            if unsteady.contains(slot) || tasks.iter().filter(|seen| seen.is_live()).count() != 1 {
+            let is_failing = trial::failure(context, tasks, &mut Plan::default()).is_some();
+            if is_failing
+                || unsteady.contains(slot)
+                || tasks.iter().filter(|seen| seen.is_live()).count() != 1
+            {
                 return true;
             }
             match slot_action(context, tasks, &mut Plan::default()) {

@@ -82,7 +82,8 @@ fn replace(
         return;
     };
     let task = successor.task;
-    let is_outdated = !context.is_current(task);
+    let fallback = restarts::fallback(context, tasks);
+    let is_outdated = !context.is_current(task) && fallback != Some(task.spec_version);
     let is_unstarted = task.desired == TaskState::Ready;
     if is_outdated && is_unstarted {
         next.step(TaskStep::Cancel { task: task.id });

@@ -8,7 +8,7 @@
 //! | Add and remove slots | `slots.rs` |
 //! | Apply the restart policy | `restarts.rs` |
 //! | Replace the tasks of lost nodes | `failover.rs` |
-//! | Replace running tasks | `update.rs` |
+//! | Replace running tasks | `update.rs`, `trial.rs` |
 //! | Start waiting tasks | `starts.rs`, `exclusive.rs` |
 //! | Move displaced tasks back | `respread.rs` |
 //! | Prune the task history | `history.rs` |
@@ -32,6 +32,7 @@ mod starts;
 mod termination;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -196,6 +197,7 @@ fn actions(
             runs::fill_slots,
             respread::cancel_failed,
             failover::advance,
+            trial::record,
             update::advance,
             starts::start_due,
             respread::begin,

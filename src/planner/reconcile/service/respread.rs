@@ -90,6 +90,7 @@ pub(super) fn begin(context: &ServiceContext<'_>, next: &mut Plan) {
                 not_before: None,
                 attempts: Attempts::default(),
                 moved: Some(TaskMove::Respread { to: home }),
+                uses_previous: false,
             });
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::swarm::task_spec::{RestartCondition, RestartPolicy};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Attempts, Backoff, NodeId, Slot, Task, TaskMove};
-use flotilla_state::TaskStep;
+use flotilla_state::{SAFE_UPDATES, TaskStep};
 use jiff::Timestamp;
 
 use super::{ObservedTask, ServiceContext, after};
@@ -33,7 +33,9 @@ pub(super) fn next_in(
     let has_history = tasks
         .iter()
         .any(|seen| seen.task.desired < TaskState::Remove);
-    let over = last.filter(|last| has_history && context.is_current(last) && !last.is_live());
+    let fallback = fallback(context, tasks);
+    let over =
+        last.filter(|last| has_history && is_repeated(context, last, fallback) && !last.is_live());
     let (not_before, attempts) = match over {
         Some(last) => after_end(context, last, tasks)?,
         None => (None, Attempts::default()),
@@ -48,7 +50,39 @@ pub(super) fn next_in(
         not_before,
         attempts,
         moved: last.and_then(|last| displacement(context, last)),
+        uses_previous: fallback.is_some(),
     })
+}
+
+/// Returns the spec version from before a paused update, if the update has not stopped the slot's task.
+pub(super) fn fallback(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>]) -> Option<u64> {
+    let previous = context.service.fallback()?;
+    let kept = || {
+        let tasks = tasks.iter().map(|seen| seen.task);
+        tasks.filter(|task| task.desired < TaskState::Remove)
+    };
+    let is_unreached = match kept().next_back() {
+        Some(last) if context.is_current(last) => {
+            let former = kept().rfind(|task| !context.is_current(task));
+            // One that had ended before was replaced, not kept.
+            let is_kept = |it: &Task| {
+                it.state_since > last.created_at && after_end(context, it, tasks).is_some()
+            };
+            former.is_some_and(|it| it.is_live() || (it.is_wanted() && is_kept(it)))
+        }
+        _ => true,
+    };
+    let has_new_task = kept().any(|task| task.is_live() && context.is_current(task));
+    let is_supported = context.view.cluster.feature_level() >= SAFE_UPDATES;
+    (is_unreached && !has_new_task && is_supported).then_some(previous.version)
+}
+
+/// Returns true if the next task has the same spec as `last`, so that the restart policy applies.
+fn is_repeated(context: &ServiceContext<'_>, last: &Task, fallback: Option<u64>) -> bool {
+    fallback.map_or_else(
+        || context.is_current(last),
+        |version| last.spec_version == version,
+    )
 }
 
 /// Returns the task that replaces one on a lost node. It does not start by itself. Returns `None` if the restart policy
@@ -69,7 +103,8 @@ pub(super) fn standby_for(
     let last = failed
         .filter(|last| last.id != lost.id)
         .unwrap_or(&orphaned);
-    let (not_before, attempts) = match context.is_current(last) {
+    let fallback = fallback(context, tasks);
+    let (not_before, attempts) = match is_repeated(context, last, fallback) {
         true => after_end(context, last, tasks)?,
         false => (None, Attempts::default()),
     };
@@ -81,6 +116,7 @@ pub(super) fn standby_for(
         not_before,
         attempts,
         moved: Some(TaskMove::Displaced { from, home }),
+        uses_previous: fallback.is_some(),
     })
 }
 

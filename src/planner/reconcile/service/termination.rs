@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use api_compat::extensions::labels::HOST_CONFIG;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{RequestId, Task};
 use flotilla_state::{SAFE_MOVES, TaskStep, volume_moves};
@@ -48,6 +49,17 @@ pub(super) fn detect(
         if let (Some(context), Some((TaskState::Complete, ..))) = (context, &end) {
             failover::cancel_after_completion(context, task, next);
         }
+        let is_excused = end
+            .as_ref()
+            .zip(context)
+            .is_some_and(|((state, ..), context)| {
+                matches!(state, TaskState::Failed | TaskState::Complete)
+                    && is_excused(context, seen)
+            });
+        if is_excused {
+            // Its successor then starts at once, and without using an attempt.
+            next.want(task.id, TaskState::Shutdown);
+        }
         match end {
             Some((state, error, exit_code)) => next.step(TaskStep::Ended {
                 task: task.id,
@@ -56,7 +68,8 @@ pub(super) fn detect(
                 exit_code,
                 still_runs: seen.observation.is_up(),
                 is_observed: is_observed(view, seen),
-                fails_update: state != TaskState::Shutdown
+                fails_update: !matches!(state, TaskState::Shutdown | TaskState::Orphaned)
+                    && !is_excused
                     && context.is_some_and(|context| update::is_failed_by(context, task)),
             }),
             None => {
@@ -68,6 +81,26 @@ pub(super) fn detect(
             }
         }
     }
+}
+
+/// Returns true if something else has ended a task before it could show whether its spec works: a prune or a client
+/// removed or stopped its container.
+fn is_excused(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
+    let task = seen.task;
+    let container = context.view.container_of_task(task);
+    let is_removed = matches!(
+        seen.observation,
+        TaskObservation::Gone | TaskObservation::Ended(None)
+    ) && !may_remove_itself(context);
+    let is_unstarted = task.desired == TaskState::Ready && task.moved.is_none();
+    let is_from_outside = is_removed || container.is_some_and(|it| it.was_stopped_by_signal());
+    (is_removed && is_unstarted) || (is_from_outside && update::is_monitored(context, task))
+}
+
+/// Returns true if the engine may remove a task's container when it exits.
+fn may_remove_itself(context: &ServiceContext<'_>) -> bool {
+    let options = context.spec.labels.get(HOST_CONFIG);
+    options.is_some_and(|it| it.to_ascii_lowercase().contains("autoremove"))
 }
 
 /// Returns true if a volume move has stopped the task. If the move fails, the same container starts again, because a

@@ -1,6 +1,6 @@
 //! Replaces running tasks whose spec has changed or that must leave their node.
 //!
-//! An update stores no progress. The next step is derived from the tasks.
+//! An update does not store which slots it has reached. The next step is derived from the tasks.
 //!
 //! **Invariant**: an update either completes or reports why it is paused. Slots on unreachable nodes are updated later.
 
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::{FailureAction, Mode, UpdateConfig, UpdateOrder};
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Placement, Slot, Task, Update, UpdateState};
+use flotilla_model::{Availability, Placement, Slot, Task, Update, UpdateState};
 use flotilla_state::{Command, ServiceChange, TaskStep};
 
-use super::{ObservedTask, Plan, ServiceContext, after, failover, restarts, termination};
+use super::{ObservedTask, Plan, ServiceContext, after, failover, restarts, termination, trial};
 use crate::view::{TaskObservation, services};
 
 /// The delay before a task is stopped to free capacity for its successor. A new leader finds no capacity until the
@@ -22,13 +22,18 @@ const EVICTION_DELAY: Duration = Duration::from_secs(2);
 /// Returns true if the end of this task now counts as a failure of the update.
 pub(super) fn is_failed_by(context: &ServiceContext<'_>, task: &Task) -> bool {
     let update = context.service.update.as_ref();
-    update.is_some_and(|update| {
-        update.state.is_in_progress()
-            && is_created_by(context, update, task)
-            && task.is_wanted()
-            && task.attempts.all == 0
-            && termination::is_early(task, context.view.now, context.update_config().monitor)
-    })
+    is_monitored(context, task)
+        && task.attempts.all == 0
+        && update.is_some_and(|update| is_created_by(context, update, task))
+}
+
+/// Returns true if an update in progress would blame its version for the end of this task.
+pub(super) fn is_monitored(context: &ServiceContext<'_>, task: &Task) -> bool {
+    let update = context.service.update.as_ref();
+    update.is_some_and(|update| update.state.is_in_progress())
+        && context.is_current(task)
+        && task.is_wanted()
+        && termination::is_early(task, context.view.now, context.update_config().monitor)
 }
 
 /// Returns true if the update created the task.
@@ -39,14 +44,17 @@ fn is_created_by(context: &ServiceContext<'_>, update: &Update, task: &Task) -> 
 /// Applies the failure action if too many new tasks have failed.
 pub(super) fn verdict(context: &ServiceContext<'_>) -> Option<Command> {
     let (service, config) = (context.service, context.update_config());
-    let update = service.update.as_ref()?;
-    let share = ratio(update.failures, update.slots);
-    if !update.state.is_in_progress() || update.failures == 0 || share <= config.max_failure_ratio {
+    let update = service
+        .update
+        .as_ref()
+        .filter(|it| it.state.is_in_progress())?;
+    let confirmed = trial::confirmed_failures(context, update);
+    if context.tolerates(update, confirmed.len() as u64) {
         return None;
     }
     let tasks = context.slots.values().flatten().map(|seen| seen.task);
     let failed = tasks.filter(|task| is_created_by(context, update, task) && task.has_ended());
-    let failed = failed.max_by_key(|task| task.number);
+    let failed = failed.chain(confirmed).max_by_key(|task| task.number);
     let of = failed.map_or_else(String::new, |task| format!(" of task {}", task.id));
     let why = |what: &str| format!("{what} due to failure or early termination{of}");
     let is_rollback = update.state.is_rollback();
@@ -114,6 +122,7 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
     let mut waiting = 0;
     let mut outdated = Vec::new();
     let mut serving = ServingSlots::of(context);
+    let mut limit = trial::Limit::of(context, serving.serving, next);
     for (slot, tasks) in &context.slots {
         if failover::is_pending(tasks) {
             let update = context.service.update.as_ref();
@@ -143,14 +152,25 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
     if is_paused {
         return;
     }
-    if outdated.is_empty() && waiting == 0 && next.steps.is_empty() && !context.is_partial {
+    let is_waiting = waiting > 0 || limit.is_held;
+    if outdated.is_empty() && !is_waiting && next.steps.is_empty() && !context.is_partial {
         return complete(context, next);
     }
-    // Replace tasks that are not running first, because that causes no downtime.
-    outdated
-        .sort_by_key(|(slot, tasks)| (tasks.iter().any(|seen| seen.observation.is_up()), *slot));
-    let some = outdated.into_iter().take(at_once.saturating_sub(waiting));
-    some.for_each(|(slot, tasks)| replace(context, slot, tasks, next));
+    // Replace tasks that are not running first, because that causes no downtime. A slot that has failed decides whether
+    // the others follow.
+    outdated.sort_by_key(|(slot, tasks)| {
+        let is_up = tasks.iter().any(|seen| seen.observation.is_up());
+        (!limit.failing.contains(slot), is_up, *slot)
+    });
+    for (slot, tasks) in outdated.into_iter().take(at_once.saturating_sub(waiting)) {
+        if tasks.iter().any(serves) && !limit.failing.contains(&slot) {
+            let Some(rest) = limit.replacements.checked_sub(1) else {
+                continue;
+            };
+            limit.replacements = rest;
+        }
+        replace(context, slot, tasks, next);
+    }
 }
 
 /// Keeps moves from stopping all replicas together. Unlike updates they are not paced, so that a drain ends soon.
@@ -201,7 +221,7 @@ impl ServingSlots {
     }
 }
 
-fn serves(seen: &ObservedTask<'_>) -> bool {
+pub(super) fn serves(seen: &ObservedTask<'_>) -> bool {
     seen.is_live() && seen.observation == TaskObservation::Running
 }
 
@@ -214,9 +234,12 @@ fn retire_former(
 ) {
     let newest = (0..tasks.len()).rev().find(|at| {
         let seen = &tasks[*at];
-        seen.is_live()
-            && (seen.observation == TaskObservation::Running
-                || is_next(context, seen, &tasks[..*at], next))
+        let former = &tasks[..*at];
+        let is_update = || former.iter().any(serves) && !is_moved(context, former);
+        match serves(seen) {
+            true => !(is_update() && trial::is_pending(context, seen, next)),
+            false => seen.is_live() && is_next(context, seen, former, next),
+        }
     });
     let (former, successors) = tasks.split_at(newest.unwrap_or_default());
     let is_interrupted = former.iter().any(serves) && !successors.iter().any(serves);
@@ -328,8 +351,17 @@ fn is_node_ready(context: &ServiceContext<'_>, slot: Slot) -> bool {
 /// Returns true if the task runs on a node that is drained or no longer meets its constraints, and can run elsewhere.
 fn has_to_leave(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
     let view = context.view;
+    // New constraints are part of the update, and wait for their turn like any other change.
+    let awaits_update = !context.is_current(seen.task) && trial::is_guarded(context);
+    let is_drained = |node| {
+        view.cluster
+            .node(node)
+            .is_some_and(|it| it.availability == Availability::Drain)
+    };
     let can_move = |placement: &Arc<Placement>| {
-        context.is_unwanted(placement.node) && !services::is_pinned_to_node(view, placement)
+        context.is_unwanted(placement.node)
+            && (!awaits_update || is_drained(placement.node))
+            && !services::is_pinned_to_node(view, placement)
     };
     view.placement_of_task(seen.task).is_some_and(can_move)
 }
@@ -393,6 +425,12 @@ fn complete(context: &ServiceContext<'_>, next: &mut Plan) {
 }
 
 impl ServiceContext<'_> {
+    /// Returns true if the update's failure ratio allows its recorded failures, and this many failing slots.
+    pub(super) fn tolerates(&self, update: &Update, failing: u64) -> bool {
+        let failures = update.failures.max(failing);
+        failures == 0 || ratio(failures, update.slots) <= self.update_config().max_failure_ratio
+    }
+
     pub(super) fn update_config(&self) -> &UpdateConfig {
         let update = self.service.update.as_ref();
         match update.is_some_and(|update| update.state.is_rollback()) {

@@ -15,7 +15,9 @@ use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
     ServicePort, VersionedSpec, with_replicas,
 };
-use flotilla_state::{Cluster, DesiredService, Refusal, SAFE_MOVES, SCOPED_SOCKETS, ServiceChange};
+use flotilla_state::{
+    Cluster, DesiredService, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, ServiceChange,
+};
 
 use crate::requests::Error;
 
@@ -131,7 +133,19 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         let known = known.and_then(|spec| spec.registry_auth.clone());
         let mut wanted = self.wanted(text, &read, &service.name, Some(&service.spec))?;
         wanted.registry_auth = given.or(known);
-        Ok(changed(service, &read, wanted))
+        Ok(match changed(service, &read, wanted) {
+            ServiceChange::Settings(wanted) if self.is_unchanged(service, &wanted) => {
+                ServiceChange::Unchanged(wanted)
+            }
+            change => change,
+        })
+    }
+
+    /// Returns true if a spec means the same as the service's, however it is written.
+    fn is_unchanged(&self, service: &Service, wanted: &DesiredService) -> bool {
+        let specs = (service.spec.read(), ServiceSpec::parse(&wanted.spec));
+        self.cluster.feature_level() >= SAFE_UPDATES
+            && matches!(specs, (Ok(old), Ok(new)) if old == new)
     }
 
     /// Refuses a network that was removed after its name was resolved, or after the previous spec was replaced.
@@ -371,13 +385,14 @@ mod tests {
             };
             let (kind, wanted) = match specs(&world).change(service, &update, None) {
                 Ok(ServiceChange::Settings(wanted)) => ("settings", wanted),
+                Ok(ServiceChange::Unchanged(wanted)) => ("unchanged", wanted),
                 Ok(ServiceChange::Tasks(wanted)) => ("tasks", wanted),
                 other => panic!("{other:?}"),
             };
             let ports: Vec<_> = wanted.ports.iter().map(|port| port.published).collect();
             assert_eq!(format!("{kind} {ports:?}"), expected);
         };
-        check(spec("a", &[80]), "settings [30000]");
+        check(spec("a", &[80]), "unchanged [30000]");
         check(spec("b", &[80]), "tasks [30000]");
         check(spec("b", &[81, 80, 82]), "tasks [30002, 30000, 30003]");
     }

@@ -211,11 +211,13 @@ impl Waiting {
         self.with_context(facts, |task| task.name())
     }
 
-    /// Returns the published ports, with the numbers that the cluster has chosen for the current spec.
+    /// Returns the published ports, with the numbers that the cluster has chosen for the task's spec.
     fn ports(&self) -> Vec<PortConfig> {
-        let current = &self.service.spec;
-        let is_current = current.version == self.task.spec_version;
-        let chosen = current.ports.iter().filter(|_| is_current);
+        let mut specs = [&self.service.spec]
+            .into_iter()
+            .chain(&self.service.previous);
+        let own = specs.find(|spec| spec.version == self.task.spec_version);
+        let chosen = own.into_iter().flat_map(|spec| &spec.ports);
         let mut ports = self.spec.ports.clone();
         for (port, chosen) in ports.iter_mut().zip(chosen) {
             port.published = chosen.published;

@@ -120,6 +120,7 @@ impl ScaleUpSimulation {
             not_before: None,
             attempts: Attempts::default(),
             moved: None,
+            uses_previous: false,
         }];
         let cluster = self
             .applied(

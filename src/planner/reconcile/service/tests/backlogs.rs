@@ -44,7 +44,7 @@ fn an_update_visits_as_many_tasks_per_slot_at_any_size() {
         world.create(&spec("one", replicas, 0));
         world.incremental.get_mut().visited.set(0);
         world.change(TASKS, &spec("two", replicas, 0));
-        world.pass(1);
+        world.pass(2);
         assert_eq!(world.update(), Some(UpdateState::Completed));
         world.incremental.get_mut().visited.get() / replicas
     };

@@ -3,6 +3,7 @@
 
 mod backlogs;
 mod moves;
+mod trials;
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -77,7 +78,9 @@ impl World {
                 policy: Policy::default(),
             },
         });
-        world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+        world.apply(Command::RaiseFeatureLevel {
+            level: flotilla_state::SAFE_UPDATES,
+        });
         for number in 1..=nodes {
             world.apply(Command::AddNode {
                 node: node(number),
@@ -681,7 +684,8 @@ fn an_update_replaces_one_task_after_the_other() {
     world.create(&format!("3 old + {more}"));
     world.change(TASKS, &format!("3 new + {more}"));
     assert_eq!(world.images(), "new old old");
-    world.pass(3);
+    // The first task's trial takes longer than the delay.
+    world.pass(5);
     assert_eq!(world.images(), "new new old");
     world.pass(3);
     assert_eq!(world.images(), "new new new");
@@ -692,6 +696,8 @@ fn an_update_replaces_one_task_after_the_other() {
     // The other order.
     let more = r#"{"UpdateConfig":{"Parallelism":0,"Order":"start-first"}}"#;
     world.change(TASKS, &format!("3 newest + {more}"));
+    assert_eq!(world.images(), "new new new newest newest newest");
+    world.pass(5);
     assert_eq!(world.images(), "newest newest newest");
     assert_eq!(world.most_at_once, 2);
 }
