@@ -93,14 +93,18 @@ impl<T: Clone> RoundRobin<T> {
         let Some(first) = self.next.checked_rem(self.all.len()) else {
             return Vec::new();
         };
-        self.next = first + 1;
         let all = self.all.iter().map(|member| Condition {
             is_up: is_up(&member.target),
             is_healthy: member.backend.is_healthy,
             has_failed: member.ejected_until.is_some_and(|until| until > now),
         });
-        let order = order(first, &all.collect::<Vec<_>>()).into_iter();
-        order.map(|at| self.all[at].target.clone()).collect()
+        let order = order(first, &all.collect::<Vec<_>>());
+        // Continue behind the chosen backend, or it would also get the turns of those that were skipped.
+        self.next = order.first().unwrap_or(&first) + 1;
+        order
+            .into_iter()
+            .map(|at| self.all[at].target.clone())
+            .collect()
     }
 
     /// Returns the next healthy, reachable backend. Cheaper than [`Self::next`], which orders all of them.
@@ -195,14 +199,26 @@ mod tests {
         check(0, "healthy-down ill-failed ill", &[2, 0, 1]);
     }
 
-    #[test]
-    fn ejection_is_temporary() {
-        let backend = |number| Backend {
+    fn backend(number: u8) -> Backend {
+        Backend {
             container: ShortId([number; 8]),
             port: 80,
             is_healthy: true,
             is_relayed: false,
-        };
+        }
+    }
+
+    #[test]
+    fn backends_that_are_down_do_not_skew_the_rotation() {
+        let mut round_robin = RoundRobin::default();
+        round_robin.set((1..=4).map(|number| (backend(number), number)));
+        let now = crate::runtime::instant();
+        let chosen = [(); 4].map(|()| round_robin.next(now, |number| *number > 2)[0]);
+        assert_eq!(chosen, [3, 4, 3, 4]);
+    }
+
+    #[test]
+    fn ejection_is_temporary() {
         let set = |round_robin: &mut RoundRobin<u8>, all: &[u8]| {
             round_robin.set(all.iter().map(|number| (backend(*number), *number)));
         };
@@ -216,7 +232,6 @@ mod tests {
         set(&mut round_robin, &[1, 2, 3]);
         round_robin.next = 0;
         assert_eq!(round_robin.next(now, |_| true), [2, 3, 1]);
-        assert_eq!(round_robin.next(now + EJECTION_TIME, |_| true), [2, 3, 1]);
         assert_eq!(round_robin.next(now + EJECTION_TIME, |_| true), [3, 1, 2]);
         round_robin.eject(backend(1), now);
         round_robin.mark_reachable(backend(1));
