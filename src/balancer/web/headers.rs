@@ -84,8 +84,9 @@ pub(super) fn for_task<B: http_body::Body>(
         .cloned();
     // A proxy sets the names with hyphens, and may let a client's `X_Forwarded_For` through.
     let is_trusted_header = |name: &str| origin.is_trusted && !name.contains('_');
+    // CGI would turn `Proxy` into `HTTP_PROXY`, and send the application's own requests wherever the client wants.
     remove(headers, |name| {
-        is_hop_by_hop(name) || is_proxy_header(name) && !is_trusted_header(name)
+        is_hop_by_hop(name) || name == "proxy" || is_proxy_header(name) && !is_trusted_header(name)
     });
     if version == Version::HTTP_2 {
         join(headers, &COOKIE, "; ");

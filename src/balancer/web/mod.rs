@@ -6,11 +6,13 @@
 //! | `sites` | the services behind a port |
 //! | `upstream`, `body` | connections to tasks |
 //! | `tls` | certificates |
+//! | `idle` | the timeout of HTTP/2 clients |
 //!
 //! **Invariant**: between requests, a client connection is not tied to any task.
 
 mod body;
 mod headers;
+mod idle;
 mod routes;
 mod sites;
 mod tls;
@@ -40,6 +42,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use self::body::Body;
+use self::idle::IdleTimer;
 use self::upstream::Lease;
 use crate::linger;
 use crate::protocol::Tls;
@@ -54,6 +57,8 @@ pub(super) use self::upstream::IdlePool;
 
 /// Timeout for a client's TLS handshake, and for the headers of its next request.
 const TIMEOUT: Duration = Duration::from_secs(75);
+/// How long an idle HTTP/2 client has to confirm that its connection ends.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS handshake. No request begins with it.
 const HANDSHAKE: u8 = 0x16;
 /// The start of HTTP/2's connection preface. No HTTP/1 request begins with it.
@@ -200,8 +205,14 @@ impl Client {
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
-        let upstream = Arc::clone(&self.upstream);
-        let service = service_fn(move |request| Arc::clone(&self).respond(request));
+        let (upstream, idle) = (Arc::clone(&self.upstream), IdleTimer::new());
+        let service = service_fn(|request| {
+            let (client, busy) = (Arc::clone(&self), idle.begin());
+            async move {
+                let response = client.respond(request).await;
+                response.map(|response| response.map(|body| busy.until_end_of(body)))
+            }
+        });
         let connection = http2::Builder::new(Connections)
             .max_header_list_size(MAX_HEADER_BYTES)
             .initial_stream_window_size(STREAM_WINDOW)
@@ -211,9 +222,18 @@ impl Client {
         tokio::select! {
             biased;
             served = &mut connection => return served.map_err(io::Error::other),
-            () = upstream.until_released() => connection.as_mut().graceful_shutdown(),
+            () = upstream.until_released() => {}
+            () = idle.until_idle_for(TIMEOUT) => {}
         }
-        connection.await.map_err(io::Error::other)
+        connection.as_mut().graceful_shutdown();
+        if let Ok(served) = timeout(GOAWAY_TIMEOUT, &mut connection).await {
+            return served.map_err(io::Error::other);
+        }
+        tokio::select! {
+            biased;
+            served = connection => served.map_err(io::Error::other),
+            () = idle.until_idle_for(TIMEOUT) => Ok(()),
+        }
     }
 }
 
