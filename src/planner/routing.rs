@@ -131,7 +131,10 @@ fn task(
 ) -> Option<Backend> {
     let mut ports = container.ingress.iter().flatten();
     let port = ports.find(|port| port_id(port.protocol, port.number) == Some(id))?;
-    let (node, is_healthy) = (container.host.id, container.is_healthy());
+    let (node, is_healthy) = (
+        container.host.id,
+        connections::is_healthy(cluster, container),
+    );
     Some(Backend {
         container: ShortId::of(container.id.as_bytes()),
         node: node.to_string(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Owner, Placement, ServiceId, Task};
 use jiff::Timestamp;
 
@@ -34,6 +35,14 @@ pub fn task_in(cluster: &Cluster, container: ContainerId) -> Option<&Task> {
         Owner::Task { service, task, .. } => cluster.task(*service, *task).map(AsRef::as_ref),
         Owner::Plain => None,
     }
+}
+
+/// Returns true if the container has no health check, or has passed it. An engine that restarts with `live-restore` resets
+/// the health to `starting`, so a task that was healthy stays so until a check fails.
+pub fn is_healthy(cluster: &Cluster, container: &Container) -> bool {
+    let was_healthy =
+        || task_in(cluster, container.id).is_some_and(|it| it.state == TaskState::Running);
+    container.is_healthy() || (container.health() == "starting" && was_healthy())
 }
 
 /// Returns the drain deadline of a stopping task. `None` if it stops immediately: it has terminated, its service

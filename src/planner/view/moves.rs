@@ -15,7 +15,9 @@ impl View<'_> {
     /// Returns true if the container of a placement runs and is not unhealthy.
     pub fn runs(&self, placement: &Placement) -> bool {
         let container = placement.container.and_then(|id| self.inventory.get(&id));
-        container.is_some_and(|container| container.state.is_up() && container.is_healthy())
+        container.is_some_and(|container| {
+            container.state.is_up() && connections::is_healthy(self.cluster, container)
+        })
     }
 
     /// Returns the placement that receives requests for this rescheduled container, or `None` if the container is

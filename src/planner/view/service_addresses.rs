@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api_compat::swarm::service_spec::{EndpointMode, ServiceSpec};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Network, NetworkId, Owner, Placement, Realm, Service, Task};
-use flotilla_state::service_addresses;
+use flotilla_state::{connections, service_addresses};
 
 use super::View;
 use crate::overlay::protocol::VirtualAddress;
@@ -79,7 +79,10 @@ fn can_serve(view: &View<'_>, container: &Container) -> bool {
     let placement = view.cluster.placement_of(container.id);
     let is_leaving = placement.is_some_and(|placement| is_stopping(view, placement));
     let may_serve = view.may_serve(container.host.id);
-    container.state.is_up() && container.is_healthy() && may_serve && !is_leaving
+    container.state.is_up()
+        && connections::is_healthy(view.cluster, container)
+        && may_serve
+        && !is_leaving
 }
 
 /// Returns true if the placement belongs to a task that should stop.
@@ -218,6 +221,13 @@ mod tests {
         assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2");
         world.shows(2, "Up 1 second (healthy)");
         assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2 10.9.2.2");
+        // Its engine has restarted with `live-restore`.
+        world.steps(vec![TaskStep::Runs { task: first }]);
+        world.shows(1, "Up 1 minute (health: starting)");
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2 10.9.2.2");
+        world.shows(1, "Up 1 minute (unhealthy)");
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.2.2");
+        world.shows(1, "Up 1 minute (healthy)");
         // The task is still running but should stop.
         world.steps(vec![TaskStep::Want {
             task: first,

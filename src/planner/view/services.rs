@@ -9,7 +9,7 @@ use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{NodeId, Placement, PortOrigin, PublishedPort, Service, Slot, Task, TaskMove};
-use flotilla_state::Cause;
+use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
 
@@ -131,7 +131,7 @@ pub fn observe(view: &View<'_>, task: &Task) -> TaskObservation {
         return TaskObservation::NotCreated;
     };
     match view.inventory.get(&id) {
-        Some(container) => seen(container),
+        Some(container) => seen(view, container),
         // The engine has yet to confirm that it is gone.
         None => TaskObservation::Unreachable,
     }
@@ -306,14 +306,16 @@ pub fn service_status(view: &View<'_>, service: &Service, desired: Option<u64>) 
     }
 }
 
-fn seen(container: &Container) -> TaskObservation {
+fn seen(view: &View<'_>, container: &Container) -> TaskObservation {
     match container.state {
         RunState::Created => TaskObservation::Created,
         RunState::Exited | RunState::Dead | RunState::Removing => {
             TaskObservation::Ended(container.exit_code())
         }
         RunState::Running | RunState::Paused | RunState::Restarting => match container.health() {
-            "starting" => TaskObservation::Starting,
+            "starting" if !connections::is_healthy(view.cluster, container) => {
+                TaskObservation::Starting
+            }
             "unhealthy" => TaskObservation::Unhealthy,
             _ => TaskObservation::Running,
         },
