@@ -49,6 +49,9 @@ pub struct Node {
     /// The end of the maintenance window, during which nothing is rescheduled if the node goes down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintained_until: Option<Timestamp>,
+    /// The node has gone down and returned since its maintenance was announced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_returned: bool,
     /// An operator confirmed that the host is powered off. Cleared when the node responds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirmed_lost: bool,
@@ -132,6 +135,13 @@ impl Node {
     /// Returns true if the availability is `active`.
     pub fn is_schedulable(&self) -> bool {
         self.availability == Availability::Active
+    }
+
+    /// Returns true if the node is drained, or in maintenance and has not been down yet. The leader clears a maintenance
+    /// window when it ends.
+    pub fn expects_shutdown(&self) -> bool {
+        self.availability == Availability::Drain
+            || (self.maintained_until.is_some() && !self.has_returned)
     }
 
     /// Returns true if the node is flapping, in which case the scheduler prefers others.

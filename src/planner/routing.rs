@@ -71,10 +71,7 @@ pub fn service_port(
         ingress::Service {
             id: service.id.to_string(),
             http: is_http.then(|| http(service, spec)),
-            backends: tasks
-                .iter()
-                .filter_map(|it| task(cluster, it, id, is_encrypted))
-                .collect(),
+            backends: backends(cluster, &tasks, id, is_encrypted),
             ready_by: ready_by.map(Timestamp::as_second),
             wakes,
         }
@@ -121,6 +118,29 @@ pub fn certificate(cluster: &Cluster, name: &CertificateName) -> Option<Arc<Serv
         Tls::Secret(secret) => cluster.file_named(Kind::Secret, secret).cloned(),
         Tls::Acme(directory) => acme::secrets(cluster, directory, &name.host).pop(),
     }
+}
+
+/// Returns the backends of a service. Those on a node that is about to shut down count as unhealthy, so that they get
+/// clients only if no other is up.
+fn backends(
+    cluster: &Cluster,
+    tasks: &[Arc<Container>],
+    id: PortId,
+    is_encrypted: bool,
+) -> Vec<Backend> {
+    let backends = tasks.iter().filter_map(|it| {
+        let backend = task(cluster, it, id, is_encrypted)?;
+        Some((backend, cluster.expects_shutdown(it.host.id)))
+    });
+    let backends: Vec<_> = backends.collect();
+    let has_staying = backends
+        .iter()
+        .any(|(backend, is_leaving)| backend.accepts && !is_leaving);
+    let backends = backends.into_iter().map(|(backend, is_leaving)| Backend {
+        is_healthy: backend.is_healthy && !(is_leaving && has_staying),
+        ..backend
+    });
+    backends.collect()
 }
 
 fn task(

@@ -10,7 +10,7 @@ use std::time::Duration;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, Owner, Placement, ServiceId, Task};
+use flotilla_model::{ContainerId, NodeId, Owner, Placement, ServiceId, Task};
 use jiff::Timestamp;
 
 use crate::Cluster;
@@ -19,6 +19,11 @@ use crate::Cluster;
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
+    /// Returns true if a node is about to be shut down. Connections then prefer the replicas on other nodes.
+    pub fn expects_shutdown(&self, node: NodeId) -> bool {
+        self.node(node).is_none_or(|node| node.expects_shutdown())
+    }
+
     /// Returns true if connections may be routed to the container: it is standalone, or its task is live.
     pub fn accepts_connections(&self, container: ContainerId) -> bool {
         let is_plain = |placement: &Placement| placement.owner == Owner::Plain;

@@ -48,6 +48,7 @@ pub(super) fn add_node(
     cluster.put_node(Node {
         losses: 0,
         maintained_until: None,
+        has_returned: false,
         confirmed_lost: false,
         keys: BTreeMap::new(),
         id,
@@ -150,7 +151,7 @@ pub(super) fn maintain(
     until: Option<Timestamp>,
 ) -> Result<Change, Refusal> {
     let mut node = expect_node(cluster, id)?.clone();
-    node.maintained_until = until;
+    (node.maintained_until, node.has_returned) = (until, false);
     cluster.put_node(node);
     Ok(Change::Node(id))
 }
@@ -256,6 +257,7 @@ fn set_status(cluster: &mut Cluster, id: NodeId, status: NodeStatus) -> Result<C
         };
         node.losses = before.saturating_add(1);
     }
+    node.has_returned |= is_expected && node.is_down() && status == NodeStatus::Ready;
     // A new reason for the same status keeps the time of the change.
     if std::mem::discriminant(&node.status) != std::mem::discriminant(&status) {
         node.since = cluster.now;

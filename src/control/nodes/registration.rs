@@ -23,6 +23,8 @@ use tokio::sync::MutexGuard;
 use super::Nodes;
 use crate::Error;
 
+/// Timeout for the nodes to stop sending connections to one that is about to shut down.
+const REROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a starting manager waits for a silent engine.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The interval between attempts to contact a new engine.
@@ -249,6 +251,10 @@ impl Nodes {
             let until = until.transpose().unwrap_or(None);
             self.core.commit(Command::Maintain { node, until }).await?;
         }
+        if self.core.cluster().expects_shutdown(node) && !cluster.expects_shutdown(node) {
+            // The operator may shut the host down as soon as this returns.
+            let _ = tokio::time::timeout(REROUTE_TIMEOUT, self.until_rerouted(node)).await;
+        }
         if let Some(address) = change.address
             && let Some(host) = self.core.fleet.host(&node)
             && host.info.configured_address.as_ref() != Some(&address)
@@ -256,6 +262,20 @@ impl Nodes {
             self.apply_address(&host, Some(address)).await;
         }
         Ok(())
+    }
+
+    /// Waits until the switches and ingresses know that a node is about to shut down.
+    async fn until_rerouted(&self, node: NodeId) {
+        let (term, cluster) = (self.core.term(), self.core.cluster());
+        let networks = cluster.networks().filter(|network| {
+            let overlay = network.overlay.as_ref();
+            overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))
+        });
+        let networks: Vec<_> = networks.map(|network| network.id).collect();
+        term.switches.until_updated(&networks).await;
+        if cluster.services().next().is_some() {
+            term.agents.until_updated().await;
+        }
     }
 
     /// Applies a change of a node's configured address.

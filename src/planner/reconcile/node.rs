@@ -1,5 +1,7 @@
 //! Reconciles a node: its status, its deferred jobs and garbage collection.
 
+use std::time::Duration;
+
 use flotilla_model::inventory::{Container, Facts, Liveness};
 use flotilla_model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
 use flotilla_state::{Command, DeferredJob, deferred};
@@ -54,6 +56,7 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         if known.losses > 0 && known.has_stabilised(view.now) {
             actions.push(Action::Commit(Command::ResetNodeLosses { node: id }));
         }
+        actions.extend(end_of_maintenance(view, known));
         actions.extend(volume_move::leaving(view, id));
         actions.extend(drained_node::moving(view, id));
         actions.extend(superseded::stopping(view, progress, id));
@@ -65,6 +68,18 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         actions.extend(image::untagging(view, progress, id));
     }
     actions
+}
+
+/// Clears a maintenance window once it has ended, which gives the node's containers their traffic back.
+fn end_of_maintenance(view: &View<'_>, known: &Node) -> Option<Action> {
+    let remaining = known.maintained_until?.duration_since(view.now);
+    Some(match Duration::try_from(remaining) {
+        Ok(remaining) if !remaining.is_zero() => Action::Requeue(remaining),
+        _ => Action::Commit(Command::Maintain {
+            node: known.id,
+            until: None,
+        }),
+    })
 }
 
 /// Returns the jobs that must run before the node gets new work.

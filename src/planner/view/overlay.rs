@@ -261,7 +261,24 @@ pub fn has_current_block(network: &Network, own: &ClusterNetwork, node: NodeId) 
 pub fn located(view: &View<'_>, id: NetworkId) -> Vec<Located> {
     let running = running_in(view, id);
     let located = running.filter_map(|container| located_one(view, &container, id));
-    located.collect()
+    let mut located: Vec<_> = located.collect();
+    avoid_shutdowns(view, &mut located);
+    located
+}
+
+/// Marks containers on nodes that are about to shut down as unhealthy, if one that stays shares a name with them.
+fn avoid_shutdowns(view: &View<'_>, located: &mut [Located]) {
+    let is_leaving = |one: &Located| view.cluster.expects_shutdown(one.node);
+    if !located.iter().any(is_leaving) {
+        return;
+    }
+    let staying = located
+        .iter()
+        .filter(|one| one.member.healthy && !is_leaving(one));
+    let names: BTreeSet<_> = staying.flat_map(|one| one.member.names.clone()).collect();
+    for one in located.iter_mut().filter(|one| is_leaving(one)) {
+        one.member.healthy &= !one.member.names.iter().any(|name| names.contains(name));
+    }
 }
 
 /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are

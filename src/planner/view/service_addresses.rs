@@ -61,18 +61,23 @@ fn names_in(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<Strin
     names
 }
 
-/// Returns the addresses of the tasks that accept new connections. Falls back to tasks whose engine may only be
-/// restarting.
+/// Returns the addresses of the tasks that accept new connections. Falls back to tasks on nodes that are about to
+/// shut down, and then to those whose engine may only be restarting.
 fn backend_addresses(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
     let tasks = view.cluster.tasks_of(service.id);
     let containers = tasks.filter(|task| task.is_live());
     let containers = containers.filter_map(|task| view.container_of_task(task));
     let able: Vec<_> = containers.filter(|one| can_serve(view, one)).collect();
-    let best = able.iter().filter(|one| view.accepts_connections(one));
-    let best: Vec<_> = best.copied().collect();
-    let chosen = if best.is_empty() { able } else { best };
-    let addresses = chosen.into_iter().map(|one| address_in(network, one));
-    addresses.flatten().collect()
+    let rank = |one: &Container| {
+        let node = one.host.id;
+        (
+            view.cluster.is_down(node),
+            view.cluster.expects_shutdown(node),
+        )
+    };
+    let best = able.iter().map(|one| rank(one)).min();
+    let chosen = able.into_iter().filter(|one| Some(rank(one)) == best);
+    chosen.filter_map(|one| address_in(network, one)).collect()
 }
 
 fn can_serve(view: &View<'_>, container: &Container) -> bool {
@@ -194,6 +199,46 @@ mod tests {
                 }},
             }));
         }
+    }
+
+    #[test]
+    fn tasks_on_a_node_in_maintenance_are_the_last_resort() {
+        let mut world = world();
+        for number in [1, 2] {
+            world.lists_part(number, 1);
+            world.runs_a_task(number, "Up 1 second");
+        }
+        let mut check = |command, expected: &[u8]| {
+            world.apply(command);
+            let all = world.view(|view| view.virtual_addresses(network(1)));
+            let nodes = all[0].members.iter().map(|it| it.octets()[2]);
+            let mut nodes: Vec<_> = nodes.collect();
+            nodes.sort_unstable();
+            assert_eq!(nodes, expected);
+        };
+        let maintain = |number| Command::Maintain {
+            node: node(number),
+            until: Some(jiff::Timestamp::MAX),
+        };
+        let (first, reason) = (node(1), "reboot".to_owned());
+        check(maintain(1), &[2]);
+        check(maintain(2), &[1, 2]);
+        check(
+            Command::MarkNodeDown {
+                node: first,
+                reason,
+            },
+            &[2],
+        );
+        // The other node's turn is still to come.
+        check(Command::MarkNodeReady { node: first }, &[1]);
+        check(
+            Command::Maintain {
+                node: node(2),
+                until: None,
+            },
+            &[1, 2],
+        );
     }
 
     #[test]
