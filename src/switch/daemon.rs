@@ -19,7 +19,7 @@ use crate::names::Names;
 use crate::prober::Prober;
 use crate::resolver::Resolver;
 use crate::retry::{self, Cause};
-use crate::{Configuration, Problem, Report, SwitchRequest};
+use crate::{Configuration, Problem, Report, Subnet, SwitchRequest};
 
 /// The file in which the configuration survives a restart.
 const CONFIGURATION_PATH: &str = "/configuration.json";
@@ -47,6 +47,7 @@ pub fn run() -> Result<(), String> {
         resolver: Resolver::open(own).map_err(|error| format!("{}: {error}", bind_error("DNS")))?,
         prober: Prober::open(own).map_err(|error| format!("{}: {error}", bind_error("probes")))?,
         configuration,
+        silent: Vec::new(),
         requests: Some(Vec::new()),
         reported: None,
         problem: None,
@@ -64,6 +65,8 @@ struct Switch {
     data_plane: DataPlane,
     resolver: Resolver,
     prober: Prober,
+    /// The blocks of the peers that service addresses avoid.
+    silent: Vec<Subnet>,
     /// The incomplete line read so far, or `None` once standard input is closed.
     requests: Option<Vec<u8>>,
     /// The revision and connection state that were last reported.
@@ -84,6 +87,10 @@ impl Switch {
             self.prober.send(now);
             for path in self.prober.report(now, false) {
                 send_report(&Report::Path(path));
+            }
+            let silent = self.prober.silent_blocks();
+            if silent != self.silent {
+                (self.silent, self.next_reconcile) = (silent, Duration::ZERO);
             }
             let due = self
                 .next_reconcile
@@ -143,7 +150,9 @@ impl Switch {
     /// Reconciles the data plane and reports the result.
     fn apply(&mut self, now: Duration) {
         let applied = self.data_plane.apply(&self.configuration);
-        let services = self.data_plane.apply_services(&self.configuration);
+        let services = self
+            .data_plane
+            .apply_services(&self.configuration, &self.silent);
         let is_applied = applied.is_ok();
         let connected = applied.and_then(|()| self.data_plane.connect());
         let lacks_tunnel = is_applied && connected.is_err();

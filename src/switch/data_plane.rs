@@ -78,14 +78,20 @@ impl DataPlane {
     }
 
     /// Sets up the virtual IPs of services. The rest of the network works even if this fails.
-    pub fn apply_services(&mut self, configuration: &Configuration) -> Result<(), ApplyError> {
+    pub fn apply_services(
+        &mut self,
+        configuration: &Configuration,
+        silent: &[Subnet],
+    ) -> Result<(), ApplyError> {
         let devices = match (&self.tunnel, &self.tun) {
             (Some(tunnel), _) => [tunnel.veth.index, tunnel.index],
             (None, Some(tun)) => tun.devices(),
             (None, None) => return Ok(()),
         };
         let socket = &mut self.socket;
-        let applied = self.services.configure(socket, devices, configuration);
+        let applied = self
+            .services
+            .configure(socket, devices, configuration, silent);
         applied.map_err(|error| ApplyError {
             problem: Problem::Other,
             message: format!("cannot set up the virtual IPs of services: {error}"),

@@ -10,9 +10,9 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use crate::Configuration;
 use crate::configuration::{Condition, Path};
 use crate::path_monitor::{PathMonitor, is_large};
+use crate::{Configuration, Subnet};
 
 /// The UDP port for probes inside the overlay: the echo port, which no VXLAN socket in the container would use.
 const PORT: u16 = 7;
@@ -41,6 +41,7 @@ pub struct Prober {
 #[derive(Debug)]
 struct Peer {
     name: String,
+    block: Subnet,
     monitor: PathMonitor,
     reported: Condition,
 }
@@ -70,6 +71,7 @@ impl Prober {
                 .filter(|one| one.name == peer.name);
             let new = || Peer {
                 name: peer.name.clone(),
+                block: peer.block,
                 monitor: PathMonitor::default(),
                 reported: Condition::Unknown,
             };
@@ -141,6 +143,16 @@ impl Prober {
         {
             peer.monitor.receive(u64::from_be_bytes(sequence), now);
         }
+    }
+
+    /// Returns the blocks of the peers that were last reported as silent.
+    #[must_use]
+    pub fn silent_blocks(&self) -> Vec<Subnet> {
+        let silent = self
+            .peers
+            .values()
+            .filter(|peer| peer.reported == Condition::Silent);
+        silent.map(|peer| peer.block).collect()
     }
 
     /// Returns all paths, or only those whose condition has changed since the last report.

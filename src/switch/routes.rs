@@ -26,7 +26,7 @@ pub fn routes(configuration: &Configuration) -> BTreeMap<Subnet, Interface> {
     let departed = configuration.departed.iter().map(via(Interface::Vxlan));
     // Remote containers may have addresses outside every node's block.
     let services = configuration.virtual_addresses.iter();
-    let members = services.flat_map(|service| &service.members);
+    let members = services.flat_map(|service| service.members.iter().chain(&service.fallbacks));
     let members = members.filter(|address| !configuration.block.contains(**address));
     let guests = configuration.guests.iter().map(via(Interface::Veth));
     let remote = departed.chain(members.map(via(Interface::Vxlan)));

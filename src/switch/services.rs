@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
-use crate::Configuration;
 use crate::netlink::{Socket, link, nftables, route};
+use crate::{Configuration, Subnet};
 
 /// The maximum number of backends per service. One nftables batch holds about 400 rules.
 pub const MAX_MEMBERS: usize = 300;
@@ -31,14 +31,16 @@ pub struct Services {
 }
 
 impl Services {
-    /// Reconciles the kernel's state with the configuration. `devices` are the veth and the overlay device.
+    /// Reconciles the kernel's state with the configuration. `devices` are the veth and the overlay device. `silent` are
+    /// the blocks of peers that do not answer probes.
     pub fn configure(
         &mut self,
         socket: &mut Socket,
         devices: [u32; 2],
         configuration: &Configuration,
+        silent: &[Subnet],
     ) -> io::Result<()> {
-        let desired = desired(configuration);
+        let desired = desired(configuration, silent);
         if desired.is_empty() && !self.is_prepared {
             return Ok(());
         }
@@ -136,15 +138,18 @@ fn stale(
 }
 
 /// Returns the backends of each virtual IP. They are sorted, so that a restarted switch maps each connection to the
-/// same backend.
-fn desired(configuration: &Configuration) -> BTreeMap<Ipv4Addr, Vec<Ipv4Addr>> {
+/// same backend. Those on silent peers are left out while there are others, because no manager may be there to remove them.
+fn desired(configuration: &Configuration, silent: &[Subnet]) -> BTreeMap<Ipv4Addr, Vec<Ipv4Addr>> {
+    let responds = |address: &Ipv4Addr| !silent.iter().any(|block| block.contains(*address));
     let services = configuration.virtual_addresses.iter();
     let members = services.map(|service| {
-        let members: BTreeSet<_> = service.members.iter().copied().collect();
-        (
-            service.address,
-            members.into_iter().take(MAX_MEMBERS).collect(),
-        )
+        let mut tiers = [&service.members, &service.fallbacks].into_iter();
+        let members: BTreeSet<_> = match tiers.find(|tier| tier.iter().any(responds)) {
+            Some(tier) => tier.iter().copied().filter(responds).collect(),
+            None => service.members.iter().copied().collect(),
+        };
+        let members = members.into_iter().take(MAX_MEMBERS).collect();
+        (service.address, members)
     });
     members.collect()
 }
@@ -163,18 +168,35 @@ mod tests {
         assert_eq!(stale, [address(3), address(4)]);
     }
 
+    /// Returns the backends of a service with these members, while the peer with 10.99.3.0/24 is silent.
+    fn backends(members: &[&str], fallbacks: &[&str]) -> Vec<String> {
+        let configuration = serde_json::json!({
+            "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
+            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
+            "virtual_addresses": [{"address": "10.99.0.2", "names": ["web"], "members": members, "fallbacks": fallbacks}],
+        });
+        let configuration = serde_json::from_value(configuration).expect("a configuration");
+        let desired = desired(&configuration, &["10.99.3.0/24".parse().expect("a block")]);
+        desired
+            .values()
+            .flatten()
+            .map(ToString::to_string)
+            .collect()
+    }
+
     #[test]
-    fn set_backends_are_sorted_and_deduplicated() {
-        let members = |members: &[&str]| {
-            let configuration = serde_json::json!({
-                "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
-                "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
-                "virtual_addresses": [{"address": "10.99.0.2", "names": ["web"], "members": members}],
-            });
-            desired(&serde_json::from_value(configuration).expect("a configuration"))
-        };
-        let expected = members(&["10.99.1.2", "10.99.2.2"]);
-        assert_eq!(members(&["10.99.2.2", "10.99.1.2", "10.99.2.2"]), expected);
-        assert_eq!(expected[&Ipv4Addr::new(10, 99, 0, 2)].len(), 2);
+    fn backends_are_sorted_and_deduplicated() {
+        let backends = backends(&["10.99.2.2", "10.99.1.2", "10.99.2.2"], &[]);
+        assert_eq!(backends, ["10.99.1.2", "10.99.2.2"]);
+    }
+
+    #[test]
+    fn backends_on_silent_peers_are_the_last_resort() {
+        assert_eq!(
+            backends(&["10.99.3.2", "10.99.1.2"], &["10.99.2.2"]),
+            ["10.99.1.2"]
+        );
+        assert_eq!(backends(&["10.99.3.2"], &["10.99.2.2"]), ["10.99.2.2"]);
+        assert_eq!(backends(&["10.99.3.2"], &["10.99.3.3"]), ["10.99.3.2"]);
     }
 }

@@ -28,10 +28,14 @@ impl View<'_> {
     /// Returns the virtual IPs in a network.
     pub fn virtual_addresses(&self, network: NetworkId) -> Vec<VirtualAddress> {
         let services = service_addresses::services_in(self.cluster, network);
-        let addresses = services.map(|(address, service)| VirtualAddress {
-            address,
-            names: names_in(self, network, service),
-            members: backend_addresses(self, network, service),
+        let addresses = services.map(|(address, service)| {
+            let (members, fallbacks) = backend_addresses(self, network, service);
+            VirtualAddress {
+                address,
+                names: names_in(self, network, service),
+                members,
+                fallbacks,
+            }
         });
         addresses.collect()
     }
@@ -61,9 +65,13 @@ fn names_in(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<Strin
     names
 }
 
-/// Returns the addresses of the tasks that accept new connections. Falls back to tasks on nodes that are about to
-/// shut down, and then to those whose engine may only be restarting.
-fn backend_addresses(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
+/// Returns the addresses of the tasks that accept new connections, and those of the others that could. Tasks on nodes
+/// that are about to shut down come second, and those whose engine may only be restarting come last.
+fn backend_addresses(
+    view: &View<'_>,
+    network: NetworkId,
+    service: &Service,
+) -> (Vec<Ipv4Addr>, Vec<Ipv4Addr>) {
     let tasks = view.cluster.tasks_of(service.id);
     let containers = tasks.filter(|task| task.is_live());
     let containers = containers.filter_map(|task| view.container_of_task(task));
@@ -76,8 +84,13 @@ fn backend_addresses(view: &View<'_>, network: NetworkId, service: &Service) -> 
         )
     };
     let best = able.iter().map(|one| rank(one)).min();
-    let chosen = able.into_iter().filter(|one| Some(rank(one)) == best);
-    chosen.filter_map(|one| address_in(network, one)).collect()
+    let (chosen, others) = able.into_iter().partition(|one| Some(rank(one)) == best);
+    let addresses = |all: Vec<&Arc<Container>>| {
+        all.into_iter()
+            .filter_map(|one| address_in(network, one))
+            .collect()
+    };
+    (addresses(chosen), addresses(others))
 }
 
 fn can_serve(view: &View<'_>, container: &Container) -> bool {

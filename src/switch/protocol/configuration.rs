@@ -152,6 +152,9 @@ pub struct VirtualAddress {
     pub names: Vec<String>,
     /// Addresses of the backends that accept new connections, on all nodes.
     pub members: Vec<Ipv4Addr>,
+    /// Addresses of the backends that get new connections if the hosts of all members are silent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fallbacks: Vec<Ipv4Addr>,
 }
 
 const fn healthy() -> bool {

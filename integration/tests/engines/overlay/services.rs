@@ -26,6 +26,7 @@ fn route_to(joined: &mut Joined<'_>, members: &[Ipv4Addr]) -> Result<()> {
             address: ADDRESS,
             names: vec!["web".to_owned()],
             members: members.to_vec(),
+            fallbacks: Vec::new(),
         }];
     })
 }
