@@ -51,6 +51,8 @@ impl Services {
                 configuration.encryption.is_some(),
                 configuration.service_block,
             )?;
+            // Services have to work on a kernel without `CONFIG_NF_CONNTRACK_TIMEOUT` too.
+            drop(nftables::keep_half_closed());
             route::add_local(socket, source)?;
             self.is_prepared = true;
         }

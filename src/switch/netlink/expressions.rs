@@ -121,6 +121,13 @@ impl Expressions {
         self.translate(SNAT, address)
     }
 
+    /// Applies a named object of the rule's table to the packet's connection.
+    #[must_use]
+    pub fn apply_object(self, kind: u32, name: &str) -> Self {
+        let name = [name.as_bytes(), &[0]].concat();
+        self.with("objref", &numbers(&[(1, kind)]).with(2, &name))
+    }
+
     /// Accepts the packet.
     #[must_use]
     pub fn accept(self) -> Self {

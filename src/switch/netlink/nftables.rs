@@ -3,6 +3,7 @@
 //! | table | rules |
 //! | --- | --- |
 //! | `flotilla` | SNAT service connections to the switch's second address, and forward nothing else in a plain network |
+//! | `flotilla-timeouts` | keep half-closed connections as long as open ones |
 //! | `service-ADDRESS` | DNAT new connections to this virtual IP to one of its backends |
 //!
 //! Conntrack keeps existing connections in place, so the rules only affect new ones.
@@ -29,6 +30,7 @@ const NEW_TABLE: u16 = SUBSYS_NFTABLES << 8;
 const DELETE_TABLE: u16 = SUBSYS_NFTABLES << 8 | 2;
 const NEW_CHAIN: u16 = SUBSYS_NFTABLES << 8 | 3;
 const NEW_RULE: u16 = SUBSYS_NFTABLES << 8 | 6;
+const NEW_OBJECT: u16 = SUBSYS_NFTABLES << 8 | 18;
 const DELETE_CONNECTIONS: u16 = SUBSYS_CTNETLINK << 8 | 2;
 
 const IPV4: u8 = 2;
@@ -46,7 +48,22 @@ const RULE_EXPRESSIONS: u16 = 4;
 const CONNECTION_MARK: u16 = 8;
 const CONNECTION_MARK_MASK: u16 = 21;
 
+const OBJECT_NAME: u16 = 2;
+const OBJECT_KIND: u16 = 3;
+const OBJECT_DATA: u16 = 4;
+/// `NFT_OBJECT_CT_TIMEOUT`
+const TIMEOUT_POLICY: u32 = 7;
+const POLICY_FAMILY: u16 = 1;
+const POLICY_PROTOCOL: u16 = 2;
+const POLICY_TIMEOUTS: u16 = 3;
+const TCP: u8 = 6;
+const TCP_FIN_WAIT: u16 = 4;
+const TCP_CLOSE_WAIT: u16 = 5;
+/// The kernel's default for an idle open connection: five days.
+const ESTABLISHED_SECONDS: u32 = 432_000;
+
 const COMMON: &str = "flotilla";
+const TIMEOUTS: &str = "flotilla-timeouts";
 
 /// A base chain, attached to a netfilter hook.
 struct Chain {
@@ -112,6 +129,35 @@ pub fn prepare(source: Ipv4Addr, is_router: bool, service_block: Option<Subnet>)
         transaction = transaction.rule(COMMON, &FORWARD, &routed.accept());
     }
     transaction.commit()
+}
+
+/// Keeps the translation of a half-closed TCP connection. Conntrack would forget it after a minute of silence, and a later
+/// response would be lost.
+pub fn keep_half_closed() -> io::Result<()> {
+    const NAME: &str = "half-closed";
+    let seconds = ESTABLISHED_SECONDS.to_be_bytes();
+    let timeouts = Payload::default()
+        .with(TCP_FIN_WAIT, &seconds)
+        .with(TCP_CLOSE_WAIT, &seconds);
+    let policy = Payload::default()
+        .with(POLICY_FAMILY, &u16::from(IPV4).to_be_bytes())
+        .with(POLICY_PROTOCOL, &[TCP])
+        .with_nested(POLICY_TIMEOUTS, &timeouts);
+    let object = named(TABLE_NAME, TIMEOUTS)
+        .with(OBJECT_NAME, &nul_terminated(NAME))
+        .with(OBJECT_KIND, &TIMEOUT_POLICY.to_be_bytes())
+        .with_nested(OBJECT_DATA, &policy);
+    let before_translation = Chain {
+        priority: PREROUTING.priority - 1,
+        ..PREROUTING
+    };
+    let rule = Expressions::default().apply_object(TIMEOUT_POLICY, NAME);
+    Transaction::default()
+        .reset_table(TIMEOUTS)
+        .chain(TIMEOUTS, &before_translation)
+        .with(NEW_OBJECT, NLM_F_CREATE, object)
+        .rule(TIMEOUTS, &before_translation, &rule)
+        .commit()
 }
 
 /// Balances new connections to `address` across `members`.
