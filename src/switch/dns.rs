@@ -3,7 +3,7 @@
 //! | question | outcome |
 //! | --- | --- |
 //! | a name in one of the container's networks | its addresses, rotated; an empty response for other record types |
-//! | the address of a container in one of them | that container's name |
+//! | an address in one of them | the name of its container or service, or NXDOMAIN |
 //! | anything else | as the container's [`Client`](crate::Client) entry says: forwarded, refused or empty |
 //! | anything else, from a container that the manager has not listed yet | waits for the next configuration |
 //!
@@ -59,13 +59,18 @@ pub fn decide(
         let first = std::mem::replace(rotation, rotation.wrapping_add(1));
         return reply(query.with_addresses(addresses, first, transport));
     }
-    if query.kind == TYPE::PTR
-        && let Some(name) = reversed(&query.name).and_then(|it| names.name_of(&client, it))
-    {
-        return reply(query.with_pointer(&name));
+    let address = reversed(&query.name);
+    if let Some(name) = address.and_then(|it| names.name_of(&client, it)) {
+        return reply(match query.kind {
+            TYPE::PTR => query.with_pointer(&name),
+            _ => query.empty(RCODE::NoError),
+        });
     }
     if names.expects(sender) {
         return Decision::Wait;
+    }
+    if address.is_some_and(|it| names.is_authoritative_for(&client, it)) {
+        return reply(query.empty(RCODE::NameError));
     }
     let is_single_label = !query.name.is_empty() && !query.name.contains('.');
     let is_for_address = matches!(query.kind, TYPE::A | TYPE::AAAA);
@@ -145,6 +150,7 @@ mod tests {
             ],
             "zones": [{
                 "network": "back.end",
+                "subnet": "10.98.0.0/16",
                 "members": members("db,db.internal=10.98.2.3 api.1=10.98.2.4"),
                 "virtual_addresses": [{"address": "10.98.0.2", "names": ["api"], "members": ["10.98.2.4"]}],
             }],
@@ -170,6 +176,12 @@ mod tests {
             (11, "tasks.api.back.end", TYPE::A, "10.98.2.4"),
             (11, "api.ov", TYPE::A, HOST),
             (11, "3.2.98.10.IN-ADDR.ARPA", TYPE::PTR, "db.back.end"),
+            (11, "2.0.98.10.in-addr.arpa", TYPE::PTR, "api.back.end"),
+            (11, "2.0.98.10.in-addr.arpa", TYPE::TXT, "NoError"),
+            // Tasks see these as the clients of a service address.
+            (11, "253.2.98.10.in-addr.arpa", TYPE::PTR, "NameError"),
+            (11, "253.1.99.10.in-addr.arpa", TYPE::PTR, "NameError"),
+            (11, "1.2.0.192.in-addr.arpa", TYPE::PTR, HOST),
             (11, "tasks.api", TYPE::AAAA, "NoError"),
             (11, "tasks.api", TYPE::HTTPS, "NoError"),
         ];

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::{Client, Configuration, Member, SingleLabels, Upstream, VirtualAddress};
+use crate::{Client, Configuration, Member, SingleLabels, Subnet, Upstream, VirtualAddress};
 
 /// The maximum number of addresses in [`Names::unlisted`].
 const MAX_UNLISTED: usize = 1024;
@@ -35,6 +35,8 @@ struct Table {
     suffix: String,
     by_name: BTreeMap<String, Vec<Ipv4Addr>>,
     by_address: BTreeMap<Ipv4Addr, String>,
+    /// The addresses that belong to the network, as far as they are known.
+    blocks: Vec<Subnet>,
 }
 
 impl Names {
@@ -42,15 +44,24 @@ impl Names {
     #[must_use]
     pub fn new(configuration: &Configuration) -> Self {
         let network = &configuration.network;
+        let mut blocks = vec![configuration.block];
+        blocks.extend(configuration.service_block);
+        blocks.extend(configuration.peers.iter().map(|peer| peer.block));
         let own = Table::new(
             network,
+            blocks,
             &configuration.members,
             &configuration.virtual_addresses,
         );
         let resolution = configuration.resolution.as_ref();
         let zones = resolution.iter().flat_map(|resolution| &resolution.zones);
         let others = zones.map(|zone| {
-            let table = Table::new(&zone.network, &zone.members, &zone.virtual_addresses);
+            let table = Table::new(
+                &zone.network,
+                Vec::from_iter(zone.subnet),
+                &zone.members,
+                &zone.virtual_addresses,
+            );
             (zone.network.clone(), table)
         });
         Self {
@@ -120,18 +131,37 @@ impl Names {
             Some(format!("{name}.{network}"))
         })
     }
+
+    /// Returns true if the address belongs to one of the client's networks, so that no other server can know its name.
+    #[must_use]
+    pub fn is_authoritative_for(&self, client: &Client, address: Ipv4Addr) -> bool {
+        let mut tables = client.networks.iter().filter_map(|it| self.tables.get(it));
+        tables.any(|table| table.blocks.iter().any(|block| block.contains(address)))
+    }
 }
 
 impl Table {
-    fn new(network: &str, members: &[Member], services: &[VirtualAddress]) -> Self {
+    fn new(
+        network: &str,
+        blocks: Vec<Subnet>,
+        members: &[Member],
+        services: &[VirtualAddress],
+    ) -> Self {
         let mut by_name = index_members(members, false);
         by_name.extend(index_members(members, true));
         by_name.extend(index_services(services));
-        let first_name = |member: &Member| Some((member.address, member.names.first()?.clone()));
+        let mut by_address = BTreeMap::new();
+        let members = members.iter().map(|it| (it.address, &it.names));
+        for (address, names) in members.chain(services.iter().map(|it| (it.address, &it.names))) {
+            if let Some(name) = names.first() {
+                by_address.insert(address, name.clone());
+            }
+        }
         Self {
             suffix: format!(".{}", network.to_ascii_lowercase()),
             by_name,
-            by_address: members.iter().filter_map(first_name).collect(),
+            by_address,
+            blocks,
         }
     }
 }

@@ -46,8 +46,10 @@ impl View<'_> {
 
     /// Returns the DNS zone of a network.
     pub fn zone(&self, id: NetworkId) -> Option<Zone> {
+        let network = self.cluster.network(id)?;
         Some(Zone {
-            network: self.cluster.network(id)?.name.clone(),
+            network: network.name.clone(),
+            subnet: network.overlay.as_ref().map(|overlay| overlay.subnet),
             members: members(&overlay::located(self, id)),
             virtual_addresses: self.virtual_addresses(id),
         })

@@ -31,6 +31,9 @@ pub struct Zone {
     /// Its services with a virtual IP.
     #[serde(default)]
     pub virtual_addresses: Vec<VirtualAddress>,
+    /// Its addresses. An older manager does not send them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subnet: Option<crate::Subnet>,
 }
 
 /// A container that sends queries to the switch.
