@@ -222,7 +222,7 @@ fn failure(view: &View<'_>, service: &Service, task: &Task, last_lines: String) 
         log: has_log.then(|| link("failed-tasks", &service.name)),
         name: task_name(view, service, task),
         exit_code: task.exit_code,
-        why: task.error.clone().unwrap_or_default(),
+        why: view.error_of(task).unwrap_or_default(),
         last_lines,
     }
 }

@@ -162,7 +162,7 @@ impl Problem {
         (!has_recovered && is_degraded()).then(|| {
             Self::new(
                 "a task has failed",
-                task.error.as_deref().unwrap_or_default(),
+                &view.error_of(task).unwrap_or_default(),
             )
         })
     }

@@ -32,6 +32,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const IMAGES_TIMEOUT: Duration = Duration::from_secs(120);
 /// The stop timeout of a container that has none of its own.
 const DEFAULT_STOP_SECONDS: i64 = 10;
+/// About this many characters of a health check's output are kept.
+const MAX_CHECK_CHARS: usize = 200;
 /// The API version of Engine 25. Older engines may keep serving open connections while they shut down.
 const CLOSES_CONNECTIONS_ON_SHUTDOWN: ApiVersion = ApiVersion::new(1, 44);
 
@@ -53,6 +55,10 @@ pub(super) struct Inspected {
     pub(super) stop_timeout: Option<u32>,
     /// True if its engine removes it when it exits.
     pub(super) auto_remove: bool,
+    /// The output of its last failed health check.
+    pub(super) failed_check: Option<Box<str>>,
+    /// True if the kernel has killed one of its processes for lack of memory.
+    pub(super) oom_killed: bool,
     /// Its legacy links.
     pub(super) links: Vec<Link>,
     /// The time of its creation, in nanoseconds since 1970.
@@ -199,10 +205,33 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
         dns: ContainerDns::of_inspect(view).map(Arc::new),
         stop_timeout: stop_timeout(view.at(&["Config", "StopTimeout"])),
         auto_remove: summary.auto_remove,
+        failed_check: failed_check(view),
+        oom_killed: view.at(&["State", "OOMKilled"]).and_then(|it| it.bool()) == Some(true),
         links: summary.links,
         created: nanos(created),
         started: nanos(summary.started_at),
         finished: nanos(summary.finished_at),
+    })
+}
+
+/// Returns the end of the output of a container's last failed health check, as one line. Errors come last.
+fn failed_check(inspect: View<'_>) -> Option<Box<str>> {
+    let log = inspect.at(&["State", "Health", "Log"])?;
+    let failures = log.elements().filter_map(|check| {
+        let code = check.get("ExitCode")?.i64().filter(|code| *code != 0)?;
+        Some((check, code))
+    });
+    let (check, code) = failures.last()?;
+    let output = check.text_of("Output");
+    let words = output.split(|it: char| it.is_whitespace() || it.is_control());
+    let line = words
+        .filter(|it| !it.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ");
+    Some(match line.char_indices().nth_back(MAX_CHECK_CHARS) {
+        _ if line.is_empty() => format!("its health check exits with {code}").into(),
+        Some((cut, _)) => format!("…{}", &line[cut..]).into(),
+        None => line.into(),
     })
 }
 
@@ -274,4 +303,35 @@ async fn within<T>(
             source: std::io::Error::new(std::io::ErrorKind::TimedOut, "no response to a read"),
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_last_failed_check_becomes_one_short_line() {
+        let check = |log: &[(i64, &str)]| {
+            let log = log
+                .iter()
+                .map(|(code, output)| json!({"ExitCode": code, "Output": output}));
+            let inspect =
+                json!({"State": {"Health": {"Log": log.collect::<Vec<_>>()}}}).to_string();
+            failed_check(View::parse(inspect.as_bytes()).expect("JSON")).map(String::from)
+        };
+        assert_eq!(check(&[(0, "fine")]), None);
+        let output = check(&[(1, "first"), (1, " schema\x07is\r\ntoo old\n"), (0, "fine")]);
+        assert_eq!(output.as_deref(), Some("schema is too old"));
+        assert_eq!(
+            check(&[(7, "\n")]).as_deref(),
+            Some("its health check exits with 7")
+        );
+        let long = check(&[(1, &format!("{} refused", "é".repeat(4000)))]).expect("a line");
+        assert!(
+            long.ends_with("é refused") && long.chars().count() < 210,
+            "{long}"
+        );
+    }
 }

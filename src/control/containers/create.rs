@@ -450,7 +450,7 @@ impl Containers {
                     dns: dns.map(Arc::new),
                     stop_timeout,
                     auto_remove: input.wanted.auto_remove,
-                    outdated: false,
+                    ..Details::default()
                 },
                 input.wanted.linked().collect(),
             )

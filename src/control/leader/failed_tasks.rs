@@ -78,7 +78,10 @@ impl Core {
         let kept = match host.within(READ_TIMEOUT, read).await {
             Ok(log) => {
                 let failed = FailedTask {
-                    task: task.clone(),
+                    task: Task {
+                        error: self.view(|view| view.error_of(task)),
+                        ..task.clone()
+                    },
                     lines: last_lines(&log),
                 };
                 self.step_monitoring(&term, MonitoringStep::KeepLog(Box::new(failed)))

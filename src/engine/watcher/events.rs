@@ -233,6 +233,10 @@ impl Watcher {
             "kill" => self.event_facts.entry(id).or_default().signalled = Some(at),
             // Engines send the pause event before their lists show it. An inspect waits until they do.
             "pause" | "unpause" => self.inspects.push_back(id),
+            // Only an inspect has the cause.
+            "oom" | "health_status: unhealthy" if !self.inspects.contains(&id) => {
+                self.inspects.push_back(id)
+            }
             "update" => self.invalidate_details(id),
             "destroy" => return self.gone(id),
             "commit" => self.changed(IMAGES, action),

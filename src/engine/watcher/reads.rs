@@ -264,6 +264,8 @@ impl Watcher {
             dns: inspected.dns.clone(),
             stop_timeout: inspected.stop_timeout,
             auto_remove: inspected.auto_remove,
+            failed_check: inspected.failed_check.clone(),
+            oom_killed: inspected.oom_killed,
             outdated: false,
         });
         container.since = Since {

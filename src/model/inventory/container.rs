@@ -52,6 +52,10 @@ pub struct Details {
     pub stop_timeout: Option<u32>,
     /// True if its engine removes it when it exits (`--rm`).
     pub auto_remove: bool,
+    /// The output of its last failed health check, as one short line.
+    pub failed_check: Option<Box<str>>,
+    /// True if the kernel has killed one of its processes for lack of memory.
+    pub oom_killed: bool,
     /// True if the container was updated after the inspect, so that its resources are stale.
     pub outdated: bool,
 }

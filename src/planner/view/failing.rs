@@ -41,8 +41,9 @@ impl View<'_> {
         last: &Task,
         ended: Option<&Task>,
     ) -> Option<String> {
+        let error = ended.and_then(|task| self.error_of(task));
         let cause = match ended {
-            Some(task) if has_failed(task) => task.error.as_deref().unwrap_or("failed"),
+            Some(task) if has_failed(task) => error.as_deref().unwrap_or("failed"),
             Some(task) if task.state == TaskState::Complete && run_time(task) < SHORT_RUN => {
                 let is_job = service.spec.read().is_ok_and(|spec| spec.mode.is_job());
                 (!is_job).then_some("its command exits at once")?

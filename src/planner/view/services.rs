@@ -89,6 +89,20 @@ impl View<'_> {
         let placement = self.placement_of_task(task)?;
         self.inventory.get(&placement.container?)
     }
+
+    /// Returns a task's error, with the cause that its container shows.
+    pub fn error_of(&self, task: &Task) -> Option<String> {
+        let error = task.error.as_ref()?;
+        let container = self
+            .container_of_task(task)
+            .filter(|_| task.state == TaskState::Failed);
+        let details = container.and_then(|container| container.details.as_ref());
+        let cause = details.and_then(|details| match task.exit_code {
+            Some(_) => details.oom_killed.then_some("out of memory"),
+            None => details.failed_check.as_deref(),
+        });
+        Some(cause.map_or_else(|| error.clone(), |cause| format!("{error}: {cause}")))
+    }
 }
 
 /// Returns the image of tasks created from this digest reference. Only an engine that pulled an image knows its
@@ -202,7 +216,7 @@ pub fn displayed_task(view: &View<'_>, task: &Task) -> DisplayedTask {
         Some(_) => format!("{} ({RESPREAD})", state.message()),
         None => state.message().to_owned(),
     };
-    let error = task.error.clone();
+    let error = view.error_of(task);
     let error = error.or_else(|| waits_for_confirmed_loss(view, task));
     DisplayedTask {
         state,
