@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use api_compat::containers::create::Body;
 use flotilla_model::{BlobId, NodeId, Placement, RequestId};
-use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, WithVolumes};
+use flotilla_planner::scheduler::{
+    Departure, Departures, NodeLossPlan, WithVolumes, substitute_held_ports,
+};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
 use futures_util::StreamExt as _;
@@ -216,6 +218,11 @@ impl Rescheduler {
         let spec = BlobId::from_bytes(blob.id.0);
         blobs.push(blob);
         let mut reserved = Reservation::elsewhere(cluster, placement, request, to, spec);
+        self.core.with_random(|random| {
+            self.core.view_of(cluster, |view| {
+                substitute_held_ports(view, &mut reserved, random)
+            });
+        });
         reserved.if_lost.was_started |= departure.is_needed;
         Some(Move {
             replaced,

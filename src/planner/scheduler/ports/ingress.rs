@@ -7,10 +7,11 @@ use api_compat::containers::create::{Create, HostPort, PortChoice};
 use api_compat::extensions::ingress::IngressPort;
 use api_compat::extensions::labels::is_service_group;
 use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RequestId};
+use flotilla_state::Reservation;
 
 use super::host::{Number, address};
-use crate::scheduler::Random;
 use crate::scheduler::ports::host;
+use crate::scheduler::{Pin, Random, Request};
 use crate::view::View;
 
 /// Allocates substitute host ports if another replica holds the requested ones on the node. Ignores `replaced`,
@@ -57,6 +58,68 @@ pub(crate) fn share_ports(
         });
     }
     shared
+}
+
+/// Returns the request of moving containers that may get substitute ports, or `None` if none of them can. `claims` are
+/// the ports of each container.
+pub(crate) fn with_shared_ports<'a>(
+    view: &View<'_>,
+    request: &Request,
+    claims: impl Iterator<Item = &'a [PortClaim]>,
+) -> Option<Request> {
+    let shared = claims
+        .filter(|claims| claims.iter().all(can_be_substituted))
+        .flatten();
+    let shared: Vec<_> = shared
+        .filter(|claim| request.ports.contains(&claim.port))
+        .collect();
+    if shared.is_empty() {
+        return None;
+    }
+    let is_usable =
+        |node: NodeId, claim: &PortClaim| match view.cluster.ports().holder_on(node, &claim.port) {
+            Some(holder) => holder.group == claim.group,
+            None => view.inventory.publisher(&node, &claim.port).is_none(),
+        };
+    let nodes = view.cluster.nodes().map(|node| node.id);
+    let mut request = request.clone();
+    request
+        .ports
+        .retain(|port| shared.iter().all(|claim| claim.port != *port));
+    request.pins.push(Pin {
+        nodes: nodes
+            .filter(|node| shared.iter().all(|claim| is_usable(*node, claim)))
+            .collect(),
+        why: "its host ports".to_owned(),
+    });
+    Some(request)
+}
+
+/// Gives a moving replica substitute host ports if another replica holds its own on the new node.
+pub fn substitute_held_ports(view: &View<'_>, reserved: &mut Reservation, random: &Random<'_>) {
+    let (node, ports) = (reserved.node, &mut reserved.ports);
+    let is_held = |claim: &PortClaim| {
+        let holder = view.cluster.ports().holder_on(node, &claim.port);
+        holder.is_some_and(|holder| holder.group == claim.group)
+    };
+    if !ports.iter().all(can_be_substituted) || !ports.iter().any(is_held) {
+        return;
+    }
+    let range = view.policy().random_ports;
+    for at in 0..ports.len() {
+        let protocol = ports[at].port.protocol;
+        // Without a free number, the state refuses the move.
+        if ports[at].origin == PortOrigin::Requested
+            && let Some(number) =
+                host::free_number(view, node, protocol, None, range, ports, random)
+        {
+            (ports[at].port.number, ports[at].origin) = (number, PortOrigin::Chosen);
+        }
+    }
+}
+
+fn can_be_substituted(claim: &PortClaim) -> bool {
+    can_be_shared(claim) && claim.port.address.is_none() && claim.port.protocol != Protocol::Sctp
 }
 
 /// Returns false if a container already publishes the port on every manager's host.

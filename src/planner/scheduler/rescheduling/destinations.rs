@@ -63,6 +63,10 @@ impl<'a> Destinations<'a> {
         let chosen = self
             .choose(cache, &with_hints)
             .or_else(|_| self.choose(cache, &group.request))
+            .or_else(|why| match group.with_shared_ports(self.view) {
+                Some(request) => self.choose(cache, &request).map_err(|_| why),
+                None => Err(why),
+            })
             .map_err(|why| group.held(&why))?;
         let mut added = Added::one(&with_hints, &group.members[0].name);
         added.containers = u32::try_from(group.members.len()).unwrap_or(u32::MAX);

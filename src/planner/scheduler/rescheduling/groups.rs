@@ -12,7 +12,9 @@ use flotilla_state::MoveReason;
 
 use super::Held;
 use super::workload::Workload;
+use crate::scheduler::ports::ingress;
 use crate::scheduler::{Load, Request};
+use crate::view::View;
 
 /// Containers that must stay together.
 #[derive(Clone)]
@@ -26,6 +28,19 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// Returns the group's request for a node on which other replicas of its members hold their host ports.
+    pub(super) fn with_shared_ports(&self, view: &View<'_>) -> Option<Request> {
+        let placements = self
+            .members
+            .iter()
+            .filter_map(|it| view.cluster.placement(it.placement?));
+        ingress::with_shared_ports(
+            view,
+            &self.request,
+            placements.map(|it| it.ports.as_slice()),
+        )
+    }
+
     pub(super) fn of(mut members: Vec<Workload>) -> Self {
         let mut request = Request::default();
         let (mut hints, mut affinities) = (Vec::new(), Vec::new());

@@ -150,9 +150,10 @@ impl Scheduler {
             })
         };
         // A full disk is a reason to choose another standby, but not to refuse the copy that is there.
+        let shared = group.with_shared_ports(view);
         let with_tolerance = |tolerates_full_disk| Request {
             tolerates_full_disk,
-            ..group.request.clone()
+            ..shared.as_ref().unwrap_or(&group.request).clone()
         };
         let is_current = |node| Some(node) == current;
         let (there, request) = (
