@@ -60,6 +60,9 @@ pub(super) fn copies(node: &str, volumes: &[VolumeStatus]) -> String {
 }
 
 fn lost(loss: &Loss, line: &mut impl FnMut(String)) {
+    if let Some(warning) = &loss.warning {
+        line(warning.clone());
+    }
     let all = loss.movable.len() + loss.stranded.len();
     line(format!(
         "Without {}, {} of its {all} containers could run elsewhere",
@@ -102,6 +105,7 @@ mod tests {
                     why: "volume data is on that node only".to_owned(),
                     is_job: false,
                 }],
+                warning: None,
             }),
             ..Plan::default()
         };

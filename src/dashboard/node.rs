@@ -156,6 +156,7 @@ fn facts(view: &View<'_>, node: &Node) -> Table {
 
 fn headline(loss: &Loss) -> Headline {
     let sentence = match (loss.movable.len(), loss.stranded.len()) {
+        _ if loss.warning.is_some() => Cell::state("The cluster would have no leader", Tone::Bad),
         (0, 0) => Cell::state("Nothing would have to move", Tone::Good),
         (moved, 0) => Cell::state(
             format!(
@@ -174,7 +175,7 @@ fn headline(loss: &Loss) -> Headline {
     };
     Headline {
         sentence,
-        lines: Vec::new(),
+        lines: loss.warning.iter().map(Cell::text).collect(),
     }
 }
 

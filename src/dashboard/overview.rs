@@ -119,7 +119,7 @@ impl Headline {
         let risks = losses
             .unwrap_or_default()
             .iter()
-            .filter(|loss| !loss.stranded.is_empty());
+            .filter(|loss| loss.warning.is_some() || !loss.stranded.is_empty());
         let lines: Vec<_> = risks.take(LINES).map(risk).collect();
         let sentence = match losses.is_some() && lines.is_empty() {
             true => "Healthy: any one node can be lost",
@@ -134,8 +134,11 @@ impl Headline {
 
 fn risk(loss: &Loss) -> Cell {
     let stranded = pluralize(loss.stranded.len(), "container");
-    Cell::text(format!("Without {}, {stranded} could not run", loss.node))
-        .to(link("what-if", &loss.node))
+    let effect = match loss.warning {
+        Some(_) => "the cluster would have no leader".to_owned(),
+        None => format!("{stranded} could not run"),
+    };
+    Cell::text(format!("Without {}, {effect}", loss.node)).to(link("what-if", &loss.node))
 }
 
 fn totals(view: &View<'_>) -> Cell {

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use flotilla_engine::Host;
-use flotilla_model::Placement;
 use flotilla_model::admin_api::{Decision, Plan};
-use flotilla_planner::scheduler::{CreateInput, NodeLossPlan, Shared};
+use flotilla_model::{ManagerId, Placement};
+use flotilla_planner::scheduler::{CreateInput, NodeLossPlan, Shared, limit_loss};
 
 use super::Core;
 use crate::{Error, Leader};
@@ -30,7 +30,29 @@ impl Core {
                 scheduler.plan(view, input, image.as_deref(), lose, random)
             })
         });
-        Ok(plan?)
+        let mut plan = plan?;
+        if let Some((loss, node)) = plan
+            .loss
+            .as_mut()
+            .zip(lose.and_then(NodeLossPlan::lost_node))
+        {
+            let (term, voters, leads) = (self.term(), self.voters(), self.leader() == Leader::Me);
+            self.view(|view| {
+                let statuses = leads.then(|| term.agents.keeper_statuses(view));
+                limit_loss(view, loss, node, &voters, statuses.as_ref());
+            });
+        }
+        Ok(plan)
+    }
+
+    fn voters(&self) -> Vec<ManagerId> {
+        let status = self.store.status();
+        let status = status.borrow();
+        let voters = status
+            .members
+            .iter()
+            .filter(|(_, it)| it.role == raft_store::Role::Voter);
+        voters.map(|(id, _)| ManagerId::from_bytes(id.0)).collect()
     }
 
     /// Records that the client of a Compose project looked up a network or volume that it may share with others.

@@ -57,6 +57,9 @@ pub struct Loss {
     pub movable: Vec<Moved>,
     /// Containers that could no longer run.
     pub stranded: Vec<Stranded>,
+    /// Set if the managers would lose their majority with the node's host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// A container that fits on another node.

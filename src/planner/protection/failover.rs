@@ -44,6 +44,21 @@ pub(super) fn why_not_automatic(
     }
 }
 
+/// Returns why the copy of a volume would not be promoted automatically if its node were lost now.
+pub fn why_not_if_lost(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<String> {
+    let limit = volume.options().max_loss?;
+    let copy = check_intact(statuses, volume).and_then(|()| usable_copy(view, statuses, volume));
+    match copy {
+        Ok(copy) => (loss(view, volume, &copy) > limit).then(|| {
+            format!(
+                "the copy of volume {} is older than max-loss",
+                volume.spec.name
+            )
+        }),
+        Err(why) => Some(why),
+    }
+}
+
 /// Returns the period whose writes the copy lacks. Only a node that obeys the lease stops writing when it falls silent.
 pub fn loss(view: &View<'_>, volume: &Volume, copy: &CopyStatus) -> Duration {
     let age = copy.age.unwrap_or_default();

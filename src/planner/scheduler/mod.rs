@@ -45,6 +45,7 @@ use strategies::node_summary::NodeSummary;
 pub use affinities::{PendingContainer, PendingContainers};
 pub use colocation::{ProjectHints, Shared};
 pub use explain::decision::{Decision, RankedNode, decide, explain};
+pub use explain::loss_limits::limit_loss;
 pub use explain::obstacle::Obstacle;
 pub use explain::recent_decisions::RecentDecisions;
 pub use explain::refusal::{Grouped, Incompatible, Reason, Refusal};

@@ -127,6 +127,11 @@ impl NodeLossPlan {
         Self { images, ..self }
     }
 
+    /// Returns the node, unless the plan is for a drain.
+    pub fn lost_node(&self) -> Option<NodeId> {
+        (self.because == MoveReason::Lost).then_some(self.node)
+    }
+
     /// Returns the host-specific path that a container mounts.
     pub(super) fn path_of(&self, request: RequestId) -> Option<&str> {
         self.specs.get(&request)?.path.as_deref()
