@@ -1,6 +1,5 @@
 //! Lists and removes managers, and transfers leadership.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_model::ManagerId;
@@ -245,19 +244,20 @@ fn known(
     }
 }
 
-/// Finds a manager by address or ID prefix.
+/// Finds a manager by address or ID prefix. After a reinstall two have the same address, which then means the former one.
 fn find<'a>(all: &'a [Known], reference: &str) -> Result<&'a Known, Error> {
-    let is_match = |it: &&Known| {
-        it.address.as_deref() == Some(reference)
-            || !reference.is_empty() && it.id.to_string().starts_with(reference)
-    };
-    let matched: BTreeMap<_, _> = all.iter().filter(is_match).map(|it| (it.id, it)).collect();
-    match matched.len() {
-        0 => Err(Error::Unknown(reference.to_owned())),
-        1 => matched
-            .into_values()
-            .next()
-            .ok_or_else(|| Error::Unknown(reference.to_owned())),
+    let has_address = |it: &Known| it.address.as_deref() == Some(reference);
+    let has_prefix = |it: &Known| !reference.is_empty() && it.id.to_string().starts_with(reference);
+    let mut matched: Vec<_> = all
+        .iter()
+        .filter(|it| has_address(it) || has_prefix(it))
+        .collect();
+    if matched.iter().any(|it| has_address(it) && !it.reachable) {
+        matched.retain(|it| !it.reachable);
+    }
+    match matched[..] {
+        [] => Err(Error::Unknown(reference.to_owned())),
+        [one] => Ok(one),
         _ => Err(Error::Ambiguous(reference.to_owned())),
     }
 }
@@ -277,7 +277,11 @@ mod tests {
             is_older: false,
             build: None,
         };
-        let all = [one(1, "m1:1"), one(2, "m2:1")];
+        let former = Known {
+            reachable: false,
+            ..one(4, "m1:1")
+        };
+        let all = [one(1, "m1:1"), one(2, "m2:1"), former];
         let check = |reference: &str, expected: &str| {
             let found = find(&all, reference);
             let actual = found.map_or_else(|error| error.to_string(), |it| it.id.to_string());
@@ -285,6 +289,7 @@ mod tests {
         };
         check("a1", "a1a1");
         check("m2:1", "a2a2");
+        check("m1:1", "a4a4");
         check("a", "a matches several");
         check("", "No such manager");
         check("m3:1", "No such manager: m3:1");
