@@ -16,7 +16,7 @@ use crate::keywords::one_of;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Explain {
-    /// Container name or ID, the requested name of a rejected container, or the name of an autoscaled service
+    /// Container, service or task, or the requested name of a rejected container
     container: String,
 
     #[command(flatten)]
@@ -28,7 +28,8 @@ pub struct Explain {
 }
 
 const EXAMPLES: &str = "\
-The manager keeps its latest 256 decisions in memory.
+The cluster keeps its latest 1,000 decisions. For a service, this explains a task that does not run, or else the
+newest; for an autoscaled one, its replica count.
 
 Examples:
   Explain the placement of web:

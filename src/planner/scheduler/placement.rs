@@ -200,7 +200,7 @@ impl Scheduler {
             if let Some((id, name)) = named {
                 let relaxed = refusal.as_ref().filter(|_| request.ports.is_empty());
                 let decision = to_report(input, name, &request, &decision, relaxed, view.now);
-                self.recent.keep(id, decision);
+                self.recent.keep(id, decision, !excluded_nodes.is_empty());
             }
             match decision.outcome {
                 Ok(chosen) => {

@@ -30,6 +30,7 @@ mod service_dependencies;
 pub mod services;
 mod settings;
 mod superseded;
+mod task_references;
 pub mod testing;
 pub mod volumes;
 

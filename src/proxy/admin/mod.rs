@@ -9,6 +9,7 @@ mod actions;
 mod backup;
 mod certificates;
 mod endpoint_errors;
+mod explain;
 mod keys;
 mod managers;
 pub(crate) mod metrics;
@@ -33,7 +34,6 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_model::admin_api::{Node, RebalanceRequest};
-use flotilla_model::inventory::Container;
 use flotilla_model::policy_settings::format_policy;
 use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
 use flotilla_planner::requests::containers::create::parse_body;
@@ -158,7 +158,7 @@ async fn perform(
             confirmed.map_err(from_manager)?;
             reply::ok_json(&node_of(proxy, node)?)
         }
-        Operation::Explain(container) => explain(proxy, &container).await,
+        Operation::Explain(container) => explain::explain(proxy, &container).await,
         Operation::Plan => plan(proxy, query, body).await,
         Operation::PlanRebalance => {
             let limit = crate::admin::requests::max_moves(query)?;
@@ -251,51 +251,6 @@ async fn perform(
             Ok(reply::status(StatusCode::NO_CONTENT))
         }
     }
-}
-
-async fn explain(proxy: &Proxy, container: &str) -> Outcome {
-    let service = proxy.manager.cluster().service_named(container).cloned();
-    if let Some(decision) =
-        service.and_then(|service| proxy.manager.autoscaler.explain_scaling(&service))
-    {
-        return reply::ok_json(&decision);
-    }
-    let found = proxy.container(container).ok().map(|(_, found)| found);
-    // A superseded container's name may now belong to another container.
-    let is_current = found
-        .as_ref()
-        .is_none_or(|found| found.superseded.is_none());
-    let decision = is_current
-        .then(|| proxy.manager.core.explain(container))
-        .flatten();
-    let wait_reason = match &found {
-        Some(found) if is_current => wait_reason(proxy, found).await,
-        _ => None,
-    };
-    let Some(mut decision) = decision else {
-        return Err(crate::admin::render::no_decision(
-            container,
-            found.as_deref(),
-            wait_reason,
-        ));
-    };
-    decision.since = wait_reason.or_else(|| {
-        let node = &found.as_ref()?.host.name;
-        let has_moved = decision.node.as_deref() != Some(node.as_str());
-        has_moved.then(|| format!("It has moved to {node} since"))
-    });
-    reply::ok_json(&decision)
-}
-
-/// Returns the reason why a container waits for its lost node.
-async fn wait_reason(proxy: &Proxy, container: &Container) -> Option<String> {
-    let node = &container.host;
-    if !proxy.fleet.lost().contains_key(&node.id) {
-        return None;
-    }
-    let waiting = proxy.manager.rescheduler.waiting_for(node.id).await;
-    let why = waiting.get(&container.name())?;
-    Some(format!("It waits for {}, which is down: {why}", node.name))
 }
 
 async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {

@@ -4,9 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, Kind, Node, State, Superseded};
-use flotilla_model::inventory::{self, Container, Health, Liveness};
+use flotilla_model::inventory::{self, Health, Liveness};
 use flotilla_model::{Endpoint, NodeId, Realm};
 use flotilla_planner::view::View;
 use flotilla_state::superseded;
@@ -200,39 +199,4 @@ fn amount(resources: flotilla_model::Resources) -> admin_api::Resources {
         cpu_nanos: resources.cpu_nanos,
         memory_bytes: resources.memory_bytes,
     }
-}
-
-/// Returns the error for a container without a recorded scheduling decision. `found` is `None` for an unknown one.
-pub(super) fn no_decision(
-    container: &str,
-    found: Option<&Container>,
-    wait_reason: Option<String>,
-) -> ApiError {
-    let retention = "only the last 1,000 are kept";
-    let Some(found) = found else {
-        return ApiError::not_found(format!(
-            "no decision about {container} is remembered: {retention}"
-        ));
-    };
-    let node = &found.host.name;
-    ApiError::not_found(match &found.superseded {
-        Some(superseded) => format!(
-            "{container} is superseded: another container took the place of {0} of node {node}, or {0} was removed \
-             while that node was down. The cluster ignores it. Once there is no other {0}, `docker rename {container} \
-             {0}` reactivates it",
-            superseded.name
-        ),
-        None if found.request.is_none() => {
-            format!(
-                "{container} was not scheduled by the cluster: it was created directly on node {node}"
-            )
-        }
-        None => {
-            let wait_reason =
-                wait_reason.map_or_else(String::new, |wait_reason| format!(". {wait_reason}"));
-            format!(
-                "{container} is on node {node}, and the decision is not remembered: {retention}{wait_reason}"
-            )
-        }
-    })
 }

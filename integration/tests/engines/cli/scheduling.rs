@@ -146,7 +146,7 @@ fn explained(lab: &Lab) -> Result<()> {
     contains(&output, "big fits nowhere")?;
     contains(&output, "lack memory (need 999GiB")?;
     let error_text = cluster.flotilla("explain nosuch")?.error_text()?;
-    contains(&error_text, "no decision about nosuch is remembered")?;
+    contains(&error_text, "No such container, service or task: nosuch")?;
     let json = cluster
         .call("GET", "/flotilla/v1/decisions/web", b"")?
         .json()?;

@@ -25,11 +25,18 @@ struct Entry {
     request: RequestId,
     decision: admin_api::Decision,
     is_stored: bool,
+    /// True if only preferred nodes were considered.
+    is_narrowed: bool,
 }
 
 impl RecentDecisions {
     /// Remembers a decision. A new decision for the same request replaces the last one.
-    pub(crate) fn keep(&mut self, request: RequestId, decision: admin_api::Decision) {
+    pub(crate) fn keep(
+        &mut self,
+        request: RequestId,
+        decision: admin_api::Decision,
+        is_narrowed: bool,
+    ) {
         let newest = self.0.back();
         if newest.is_some_and(|newest| newest.request == request) {
             self.0.pop_back();
@@ -40,7 +47,15 @@ impl RecentDecisions {
             request,
             decision,
             is_stored: false,
+            is_narrowed,
         });
+    }
+
+    /// Adds to the latest decision why some nodes were not considered.
+    pub(crate) fn pass_over(&mut self, request: RequestId, why: String) {
+        if let Some(entry) = self.0.back_mut().filter(|entry| entry.request == request) {
+            entry.decision.unfit.push(why);
+        }
     }
 
     /// Marks the decision for a request as refused after all.
@@ -92,12 +107,10 @@ impl RecentDecisions {
 
     /// Returns the reason for the node of a request, in one sentence.
     pub fn summary(&self, request: RequestId) -> Option<String> {
-        let decision = &self
-            .0
-            .iter()
-            .rfind(|entry| entry.request == request)?
-            .decision;
+        let entry = self.0.iter().rfind(|entry| entry.request == request)?;
+        let decision = &entry.decision;
         let choice = match decision.fit {
+            1 if entry.is_narrowed => "it is the preferred node".to_owned(),
             1 => "it is the only node that fits".to_owned(),
             fit => format!("{} chose it among {fit} nodes that fit", decision.strategy),
         };

@@ -107,6 +107,14 @@ impl Scheduler {
                     return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
                 }
                 Ok((choice, _)) => {
+                    if !excluded_nodes.is_empty() {
+                        let why = format!(
+                            "{} of {} nodes passed over, by the service's spread and preferences",
+                            excluded_nodes.len(),
+                            view.inventory.node_count()
+                        );
+                        self.recent.pass_over(request, why);
+                    }
                     return waiting.on_node(view, choice.reservation(view, &input, named, None));
                 }
                 Err(why) => refused = why,
