@@ -304,15 +304,20 @@ fn waits_for_node(view: &View<'_>, task: &Task) -> Option<String> {
     Some(format!("node {} is {}", known.name, known.status))
 }
 
-/// Counts a service's tasks from the committed state. `desired` is the count in the spec; global services use their
+/// Counts a service's tasks from the committed state and the health of nodes. `desired` is the count in the spec; global services use their
 /// live tasks instead.
 pub fn service_status(view: &View<'_>, service: &Service, desired: Option<u64>) -> ServiceStatus {
     let tasks = || view.cluster.tasks_of(service.id);
     let count =
         |is_counted: &dyn Fn(&Task) -> bool| tasks().filter(|task| is_counted(task)).count() as u64;
+    // Without a leader, no node is marked down.
+    let is_away = |task: &Task| {
+        let node = task.node.and_then(|node| view.inventory.node(node));
+        is_on_down_node(view, task) || node.is_some_and(|node| !node.is_up())
+    };
     let is_of_this_run = |task: &Task| task.job_iteration == service.job_iteration;
     ServiceStatus {
-        running: count(&|task| task.state == TaskState::Running && !is_on_down_node(view, task)),
+        running: count(&|task| task.state == TaskState::Running && !is_away(task)),
         desired: desired.unwrap_or_else(|| {
             count(&|task| task.is_live() && !is_global_on_down_node(view, task))
         }),

@@ -2,12 +2,12 @@
 //!
 //! **Invariant**: each list reflects a single cluster state, regardless of earlier requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::swarm::filter;
 use flotilla_control::Manager;
-use flotilla_model::{Service, ServiceId};
+use flotilla_model::{NodeId, Service, ServiceId};
 use flotilla_planner::view::View;
 use flotilla_state::{Cluster, changes};
 use parking_lot::Mutex;
@@ -24,6 +24,8 @@ pub(crate) struct ListCache {
 #[derive(Debug, Default)]
 struct CachedList {
     seen: Arc<Cluster>,
+    /// The nodes that this manager did not reach. Their tasks are not counted.
+    unreachable: BTreeSet<NodeId>,
     items: BTreeMap<ServiceId, Item>,
 }
 
@@ -57,7 +59,16 @@ impl ListCache {
 
 impl CachedList {
     fn update(&mut self, view: &View<'_>, with_status: bool) {
-        for id in changes::services(view.cluster, &self.seen) {
+        let mut changed = changes::services(view.cluster, &self.seen);
+        if with_status {
+            let unreachable = view.inventory.nodes().filter(|node| !node.is_up());
+            let unreachable = unreachable.map(|node| node.info.id).collect();
+            if self.unreachable != unreachable {
+                self.unreachable = unreachable;
+                changed.extend(self.items.keys());
+            }
+        }
+        for id in changed {
             match view.cluster.service(id) {
                 Some(service) => {
                     let item = Item::of(view, service, with_status);
