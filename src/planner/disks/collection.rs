@@ -71,13 +71,20 @@ pub fn spec_images(cluster: &Cluster) -> BTreeSet<String> {
     let mut images = BTreeSet::new();
     for container in specs.filter_map(|spec| Some(spec.read().ok()?.task.container)) {
         let mounted = container.mounts.into_iter().filter(|it| it.kind == "image");
+        // A node that got the image as a copy knows it only by its tag.
+        images.extend(
+            container
+                .image
+                .split_once('@')
+                .map(|(tag, _)| tag.to_owned()),
+        );
         images.extend(mounted.map(|it| it.source).chain([container.image]));
     }
     images
 }
 
 /// Returns the IDs that references may stand for, on this node or in the cluster.
-pub(super) fn resolve_all(
+pub(crate) fn resolve_all(
     view: &View<'_>,
     node: &Node,
     references: impl Iterator<Item = String>,

@@ -4,9 +4,9 @@
 //! the container may have to move here if its node dies.
 //!
 //! **Invariant**: an image that any container uses or mounts stays on its nodes, even if the container is stopped or
-//! its node is down.
+//! its node is down. So does one that a service's spec names, or the spec of its rollback.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::json::view::View as Json;
 use api_compat::protocol::filters::Filters;
@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::removal_plan::Record;
+use crate::disks::collection::{resolve_all, spec_images};
 use crate::view::{View, images};
 
 /// The result of a prune, for one engine or the cluster.
@@ -53,11 +54,12 @@ impl Pruned {
 /// containerd's image store it may also be one that only mounts the image.
 pub fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
     let mounting = || view.inventory.mounting_images(&node.info.id);
-    let ids = view.image_ids();
+    let (ids, of_services) = (view.image_ids(), of_services(view, node));
     let mut images = node.images.all().iter();
     (node.facts.images_in_containerd && !mounting().is_empty())
         || images.any(|image| {
-            !images::is_image_used(view, node, &image.id) && is_used_anywhere(view, &ids, &image.id)
+            !images::is_image_used(view, node, &image.id)
+                && (of_services.contains(&image.id) || is_used_anywhere(view, &ids, &image.id))
         })
 }
 
@@ -71,9 +73,14 @@ pub fn is_wanted(image: &Image, wanted: &Filters, until: Option<Timestamp>) -> b
         && wanted.match_labels_and_not(|name| labels.get(name).map(|value| &**value))
 }
 
-/// Returns true if a container of any node uses the image with this ID.
-pub fn is_in_use(view: &View<'_>, image: &str) -> bool {
-    is_used_anywhere(view, &view.image_ids(), image)
+/// Returns true if a service, or a container of any node, uses this node's image with this ID.
+pub fn is_in_use(view: &View<'_>, node: &Node, image: &str) -> bool {
+    is_used_anywhere(view, &view.image_ids(), image) || of_services(view, node).contains(image)
+}
+
+/// Returns the IDs of the images that services may need for their next tasks.
+fn of_services(view: &View<'_>, node: &Node) -> BTreeSet<String> {
+    resolve_all(view, node, spec_images(view.cluster).into_iter())
 }
 
 fn is_used_anywhere(view: &View<'_>, ids: &ImageIds, image: &str) -> bool {
@@ -113,7 +120,9 @@ mod tests {
             nodes.filter(would_prune_used_image).collect()
         };
         assert_eq!(unsafe_nodes(&world), [1]);
-        let in_use = |image: &str| world.view(|view| is_in_use(view, image));
+        let in_use = |image: &str| {
+            world.view(|view| is_in_use(view, view.inventory.node(node(1)).expect("exists"), image))
+        };
         assert!(in_use("sha256:aa") && !in_use("sha256:bb"));
         world.runs(1, 8, "aa", "exited");
         assert!(unsafe_nodes(&world).is_empty());

@@ -1,15 +1,16 @@
 //! Decides which volumes and records a prune removes, where no engine decides that.
 //!
 //! **Invariant**: the rules are those by which an engine prunes its own volumes, except that the data of bind
-//! mounts and protected volumes are kept.
+//! mounts, protected volumes and those of services are kept.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::files::Storage;
-use flotilla_model::{LOCAL_DRIVER, NodeId, Realm, TeamName, Volume, VolumeSpec};
+use flotilla_model::{LOCAL_DRIVER, NodeId, Realm, Service, TeamName, Volume, VolumeSpec};
 use flotilla_state::{Cluster, protection};
 
 use super::lookup::is_unbound;
@@ -26,6 +27,7 @@ pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, 
         is_unbound(volume)
             && volume.protection.hold.is_none()
             && is_selected(&volume.spec, wanted, all)
+            && !is_of_a_service(view.cluster, &volume.spec.name)
             && volumes::volume_holders(view, &volume.spec.name).is_empty()
     };
     let volumes = view.cluster.volumes().filter(|volume| is_wanted(volume));
@@ -56,15 +58,67 @@ pub fn of_team(
     Ok(own.map(|it| it.spec.name.clone()).collect())
 }
 
-/// Returns true for a volume that never counts as unused: the data of a bind mount, or a protected volume.
+/// Returns true for a volume that never counts as unused: the data of a bind mount, a protected volume, or one of a
+/// service, which may have no task at the moment.
 pub fn is_kept(cluster: &Cluster, name: &str) -> bool {
     let record = cluster.volume(Realm::DEFAULT, name);
-    Storage::of_volume(name).is_some() || record.is_some_and(|it| it.is_kept_in_prunes())
+    Storage::of_volume(name).is_some()
+        || record.is_some_and(|it| it.is_kept_in_prunes())
+        || is_of_a_service(cluster, name)
 }
 
-/// Returns true if a node's engine might prune a protected volume. It knows nothing about that protection.
+fn is_of_a_service(cluster: &Cluster, name: &str) -> bool {
+    let mut sources =
+        volumes_of_services(cluster, |spec| spec.contains(name) || spec.contains("{{"));
+    sources.any(|(service, source)| may_expand_to(&source, &service.name, name))
+}
+
+/// Returns the volume names in the current and previous specs of services. Only specs that pass `is_relevant` are parsed.
+fn volumes_of_services(
+    cluster: &Cluster,
+    is_relevant: impl Fn(&str) -> bool + Copy,
+) -> impl Iterator<Item = (&Arc<Service>, String)> {
+    cluster.services().flat_map(move |service| {
+        let specs = service.previous.iter().chain([&service.spec]);
+        let specs = specs.filter(move |spec| is_relevant(&spec.text));
+        let mounts = specs
+            .filter_map(|spec| spec.read().ok())
+            .flat_map(|spec| spec.task.container.mounts);
+        let volumes = mounts.filter(|it| it.kind == "volume" && !it.source.is_empty());
+        volumes.map(move |it| (service, it.source))
+    })
+}
+
+/// Returns true if a later task of the service may mount this volume. `source` may be a template, as in
+/// `db-{{.Task.Slot}}`.
+fn may_expand_to(source: &str, service: &str, name: &str) -> bool {
+    let Some((text, rest)) = source.split_once("{{") else {
+        return source == name;
+    };
+    let Some((name, (field, rest))) = name.strip_prefix(text).zip(rest.split_once("}}")) else {
+        return false;
+    };
+    let after = match field.trim() {
+        ".Service.Name" => name.strip_prefix(service),
+        ".Task.ID" | ".Task.Name" => None,
+        // The slot of a global service is its node's ID.
+        ".Task.Slot" => name
+            .strip_prefix(|it: char| it.is_ascii_alphanumeric())
+            .map(|it| it.trim_start_matches(|it: char| it.is_ascii_alphanumeric())),
+        _ => return true,
+    };
+    // Text that follows a slot directly cannot be told from it.
+    let is_ambiguous = field.trim() == ".Task.Slot"
+        && rest.starts_with(|it: char| it.is_ascii_alphanumeric() || it == '{');
+    after.is_some_and(|after| is_ambiguous || may_expand_to(rest, service, after))
+}
+
+/// Returns true if a node's engine might prune a volume that [is kept](is_kept). It knows nothing about those.
 pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bool, ApiError> {
     let all = wanted.bool_or("all", false)?;
+    if all && volumes_of_services(cluster, |_| true).next().is_some() {
+        return Ok(true);
+    }
     // The data of a volume that is held, or has yet to be installed, may be on any node.
     let may_be_here =
         |it: &Volume| it.primary().is_none_or(|own| own == node) || it.protection.hold.is_some();
@@ -166,6 +220,27 @@ mod tests {
             assert!(endangers(&world.cluster, node(2), &wanted).expect("filters"));
             let unused = world.view(|view| unused_records(view, &wanted));
             assert_eq!(unused.expect("filters"), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_template_stands_for_the_names_that_have_its_text() {
+        for (source, name, expected) in [
+            ("db", "db", true),
+            ("{{ .Service.Name }}-{{.Task.Slot}}", "web-1", false),
+            ("tmp-{{.Task.ID}}", "tmp-1", false),
+            ("on-{{.Node.Hostname}}", "on-a.example", true),
+            ("db", "db-1", false),
+            ("db-{{.Task.Slot}}", "db-12", true),
+            ("db-{{.Task.Slot}}", "old-db-1", false),
+            ("{{.Service.Name}}_data_{{.Task.Slot}}", "db_data_1", true),
+            ("{{.Service.Name}}_data_{{.Task.Slot}}", "db_logs_1", false),
+        ] {
+            assert_eq!(
+                may_expand_to(source, "db", name),
+                expected,
+                "{source} {name}"
+            );
         }
     }
 }

@@ -125,10 +125,11 @@ async fn prune_one_by_one(
     until: Option<Timestamp>,
 ) -> Result<Pruned, Error> {
     let before = layers_size(host).await?;
-    let mut records = Vec::new();
+    let (node, mut records) = (host.observed(), Vec::new());
     for image in images(host, candidates(wanted)).await?.all() {
         // Checked for each image, since a container may have been created meanwhile.
-        if !is_wanted(image, wanted, until) || proxy.manager.view(|view| is_in_use(view, &image.id))
+        if !is_wanted(image, wanted, until)
+            || proxy.manager.view(|view| is_in_use(view, &node, &image.id))
         {
             continue;
         }
