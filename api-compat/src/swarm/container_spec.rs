@@ -66,6 +66,11 @@ impl Mount {
     pub const fn labels(&self) -> &BTreeMap<String, String> {
         &self.labels
     }
+
+    /// Returns the driver options for a new volume. They may contain templates.
+    pub const fn driver_options(&self) -> &BTreeMap<String, String> {
+        &self.driver_options
+    }
 }
 
 /// A secret or config that is mounted as a file.

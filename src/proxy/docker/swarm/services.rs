@@ -6,6 +6,7 @@ use api_compat::swarm::{normalize, stored_spec};
 use flotilla_model::ServiceId;
 use flotilla_planner::access::ownership;
 use flotilla_planner::requests::services::spec_change::ServiceUpdate;
+use flotilla_planner::requests::volumes::ignored_options;
 use flotilla_planner::view::View;
 use flotilla_state::Cluster;
 use http::StatusCode;
@@ -144,6 +145,12 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
                 &mount.source,
                 mount.labels(),
             ));
+            let options = mount.driver_options();
+            warnings.extend(
+                proxy
+                    .manager
+                    .view(|view| ignored_options::warning(view, &mount.source, options)),
+            );
         }
         warnings.extend(
             spec.iter()
