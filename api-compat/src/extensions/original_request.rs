@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::containers::create::Body;
 use crate::extensions::labels;
-use crate::json::edit::{Edit, quote};
+use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::View;
 
 /// The original values. A field that was not rewritten is absent.
@@ -38,6 +38,9 @@ pub struct Requested {
     /// The `Source` of `Mounts`, by position.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     mount_sources: BTreeMap<usize, String>,
+    /// The options that were added to `LogConfig`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    log_options: Vec<String>,
 }
 
 /// A port binding, in the form that an engine returns.
@@ -73,7 +76,13 @@ impl Requested {
         if let Some((image, _)) = changed(before, after, "Image") {
             self.image.get_or_insert_with(|| text(image));
         }
-        let Some((Some(before), Some(after))) = changed(before, after, "HostConfig") else {
+        let Some((before, Some(after))) = changed(before, after, "HostConfig") else {
+            return;
+        };
+        let (had, has) = (log_options(before), log_options(Some(after)));
+        self.log_options
+            .extend(has.into_iter().filter(|it| !had.contains(it)));
+        let Some(before) = before else {
             return;
         };
         if let Some((ports, now)) = changed(before, after, "PortBindings")
@@ -125,6 +134,16 @@ impl Requested {
         }
         if let Some(containers) = &record.volumes_from {
             edit.set(&["HostConfig", "VolumesFrom"], &json(containers));
+        }
+        let options = root.at(&["HostConfig", "LogConfig", "Config"]);
+        if let Some(options) = options.filter(|it| it.is_object() && !record.log_options.is_empty())
+        {
+            edit.members(options, |name, _| {
+                match record.log_options.iter().any(|it| it == name) {
+                    true => Change::Drop,
+                    false => Change::Keep,
+                }
+            });
         }
         let mounts = root.at(&["HostConfig", "Mounts"]);
         for (index, mount) in mounts.iter().flat_map(View::elements).enumerate() {
@@ -192,6 +211,12 @@ fn bindings(ports: Option<View<'_>>) -> BTreeMap<String, Vec<Binding>> {
         .collect()
 }
 
+fn log_options(host_config: Option<View<'_>>) -> Vec<String> {
+    let options = host_config.and_then(|it| it.get_folded("LogConfig")?.get_folded("Config"));
+    let options = options.iter().flat_map(View::members);
+    options.map(|option| option.key.into_owned()).collect()
+}
+
 fn text(value: Option<View<'_>>) -> String {
     let text = value.and_then(|value| value.str());
     text.unwrap_or_default().into_owned()
@@ -237,6 +262,7 @@ mod tests {
                 "NetworkMode": "0a1b",
                 "VolumesFrom": ["host1/data:ro"],
                 "Mounts": [{"Source": "data"}, {"Source": "tools:1"}],
+                "LogConfig": {"Config": {"tag": "it"}},
             },
         });
         let mut stored = request.clone();
@@ -249,6 +275,7 @@ mod tests {
             "NetworkMode": "front",
             "VolumesFrom": ["data:ro"],
             "Mounts": [{"Source": "data"}, {"Source": "sha256:2e"}],
+            "LogConfig": {"Config": {"max-file": "3", "max-size": "10m", "tag": "it"}},
         });
         let sent = Requested::record_more(&stored, bytes(&sent), Some("r1"));
         let restored = inspect(&sent, "r1");

@@ -84,8 +84,8 @@ pub(crate) fn call(
         managed.or_else(|| networks::unmanaged_network_on(view, prepared.choice.node, reference))
     });
     let body = with_cluster_names(view, body.finish(), prepared, input.version)?;
-    let body = Requested::record_more(input.body, body, Some(&request));
     let body = with_log_limit(body, view.cluster, prepared.choice.node);
+    let body = Requested::record_more(input.body, body, Some(&request));
     let mut query = input.query.clone();
     query.set("name", prepared.name);
     let target = format!("/containers/create?{}", query.encode());

@@ -175,7 +175,12 @@ fn log_limits(_: &Lab) -> Result<()> {
         let on = lab.host(host).name();
         let id = cluster.ok(&format!("create -e constraint:node=={on} {flags} busybox"))?;
         let format = "inspect -f {{.HostConfig.LogConfig.Config}}";
-        cluster.assert_output(&format!("{format} {id}"), expected)
+        let on_engine =
+            lab.host(host)
+                .docker(&["inspect", "-f", "{{.HostConfig.LogConfig.Config}}", &id])?;
+        ensure!(on_engine == expected, "{flags} on {on}: {on_engine}");
+        let as_sent = expected.replace("max-file:3 max-size:10m", "");
+        cluster.assert_output(&format!("{format} {id}"), &as_sent)
     };
     check(0, "", "map[max-file:3 max-size:10m]")?;
     check(0, "--log-opt max-size=5k", "map[max-size:5k]")?;
