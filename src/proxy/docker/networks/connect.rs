@@ -228,6 +228,13 @@ async fn change(
         let warning = connect_errors::warning(container, managed);
         return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
     }
+    // For the engine the network is a bridge. An overlay gives another error.
+    if managed.is_overlay() && response.message().contains("already exists in network") {
+        let (name, network) = (container.name(), &managed.name);
+        return Err(ApiError::conflict(format!(
+            "{name} is already attached to network {network}"
+        )));
+    }
     // The network's last container has just left, and so the network was removed from its node.
     let is_gone = !request.is_connect() && response.status == StatusCode::NOT_FOUND;
     with_network_name(response, &network, &managed.name).map_err(|error| match is_gone {
