@@ -111,6 +111,9 @@ pub enum PortOrigin {
     Requested,
     /// Chosen by the cluster. Unique in the cluster, and kept until the container is removed.
     Chosen,
+    /// Chosen by the cluster for the ingress to reach a task. Held while the task runs, and never given to another service
+    /// while a node may have a route to it.
+    Task,
     /// Chosen by the user while another container of the node held it. Not held: the engine decides when this container
     /// starts.
     Waiting,

@@ -87,6 +87,9 @@ pub struct Service {
     #[serde(default)]
     #[serde(rename = "tasks_made")]
     pub tasks_created: u64,
+    /// The host ports that are reserved for its tasks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub task_ports: Vec<u16>,
     /// The team that owns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<TeamName>,

@@ -11,6 +11,7 @@ use flotilla_model::{
 use crate::index::{Index, names, volumes};
 use crate::node_numbers::MAX_RETIRED_NUMBERS;
 use crate::ports::held;
+use crate::task_ports::{self, TaskPort};
 use crate::tombstones::Tombstones;
 use crate::{Cluster, DeferredJob, FEATURE_LEVEL};
 
@@ -357,6 +358,19 @@ fn audit_task(cluster: &Cluster, task: &Task, report: &mut impl FnMut(String)) {
     let placement = task.request.and_then(|request| cluster.placement(request));
     if placement.is_some_and(|placement| placement.owner != task.owner()) {
         report(format!("task {id} has a container with another owner"));
+    }
+    let ports = placement.filter(|_| cluster.service(task.service).is_some());
+    for claim in ports
+        .into_iter()
+        .flat_map(|it| task_ports::claims(&it.ports))
+    {
+        if task_ports::owner(cluster, claim.port.number) != Some(TaskPort::of(task.service, claim))
+        {
+            report(format!(
+                "task {id} has port {} of another service",
+                claim.port
+            ));
+        }
     }
     if placement.is_some_and(|placement| task.has_ended() && placement.should_be_running()) {
         report(format!(

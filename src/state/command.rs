@@ -22,7 +22,7 @@ use crate::volume_holds::Whereabouts;
 use crate::{
     ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
     MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES,
-    SCOPED_SOCKETS, SERVICES, ServiceChange, TLS_FILES, TaskStep, TeamStep, UPLOADS,
+    SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TLS_FILES, TaskStep, TeamStep, UPLOADS,
     VOLUME_RECOVERY,
 };
 
@@ -720,6 +720,9 @@ impl Command {
                 change: ServiceChange::Unchanged(_),
                 ..
             } => SAFE_UPDATES,
+            Self::Reserve(new) if crate::task_ports::claims(&new.ports).next().is_some() => {
+                TASK_PORTS
+            }
             Self::StepMonitoring { .. } => MONITORING,
             Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
             Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,

@@ -50,6 +50,8 @@ pub const MONITORING: u32 = 9;
 pub const VOLUME_RECOVERY: u32 = 10;
 /// The feature level at which updates try a new version first, and keep the last good spec.
 pub const SAFE_UPDATES: u32 = 10;
+/// The feature level at which the cluster chooses the host ports of tasks.
+pub const TASK_PORTS: u32 = 10;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

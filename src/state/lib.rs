@@ -47,6 +47,7 @@ mod services;
 mod snapshot;
 pub mod stray_volumes;
 pub mod superseded;
+pub mod task_ports;
 mod tasks;
 mod teams;
 #[cfg(test)]
@@ -82,7 +83,7 @@ pub use deferred::DeferredJob;
 pub use envelope::{
     ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
     NEWER_SETTINGS, OVERLAYS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
-    TLS_FILES, UPLOADS, VOLUME_RECOVERY,
+    TASK_PORTS, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -163,6 +164,8 @@ pub struct Cluster {
     tasks: OrdMap<(ServiceId, TaskId), Arc<Task>>,
     /// Earlier specs that tasks still refer to.
     old_specs: OrdMap<(ServiceId, u64), Arc<String>>,
+    /// The owner of each host port that a task has had. It outlives its service.
+    task_ports: OrdMap<u16, task_ports::TaskPort>,
     /// Secrets and configs.
     files: OrdMap<FileId, Arc<ServiceFile>>,
     /// Files from clients.

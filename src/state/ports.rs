@@ -210,7 +210,7 @@ pub(super) fn held(placement: &Placement) -> impl Iterator<Item = &PortClaim> {
 /// holds resources, as on an engine. A port that the cluster chose is held until the placement ends.
 pub(super) fn is_held(claim: &PortClaim, holds_resources: bool) -> bool {
     match claim.origin {
-        PortOrigin::Requested => holds_resources,
+        PortOrigin::Requested | PortOrigin::Task => holds_resources,
         PortOrigin::Chosen => true,
         PortOrigin::Waiting | PortOrigin::Exposed => false,
     }

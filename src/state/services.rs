@@ -15,6 +15,7 @@ use flotilla_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
+use crate::task_ports::TaskPort;
 use crate::{Cluster, SAFE_MOVES, SAFE_UPDATES, files, removals, rotation, tasks};
 
 /// The desired state of a service.
@@ -72,6 +73,8 @@ pub(super) struct ServiceRecords {
     old_specs: Vec<(ServiceId, u64, String)>,
     changes: u64,
     files: Vec<ServiceFile>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    task_ports: Vec<(u16, TaskPort)>,
 }
 
 impl Cluster {
@@ -267,6 +270,7 @@ pub(super) fn add_service(
             job_planned: None,
             is_in_run: false,
             tasks_created: 0,
+            task_ports: Vec::new(),
             team,
         },
     );
@@ -505,6 +509,11 @@ pub(super) fn service_records(cluster: &Cluster) -> ServiceRecords {
             .map(|((id, version), text)| (*id, *version, String::clone(text)))
             .collect(),
         changes: cluster.changes,
+        task_ports: cluster
+            .task_ports
+            .iter()
+            .map(|(number, owner)| (*number, *owner))
+            .collect(),
         files: cluster.files().map(|one| ServiceFile::clone(one)).collect(),
     }
 }
@@ -522,6 +531,7 @@ pub(super) fn restore_services(cluster: &mut Cluster, records: ServiceRecords) {
         cluster.old_specs.insert((id, version), Arc::new(text));
     }
     cluster.changes = records.changes;
+    cluster.task_ports = records.task_ports.into_iter().collect();
     files::restore_files(cluster, records.files);
 }
 

@@ -242,6 +242,7 @@ impl Cluster {
             swarm: None,
             services: OrdMap::new(),
             tasks: OrdMap::new(),
+            task_ports: OrdMap::new(),
             old_specs: OrdMap::new(),
             files: OrdMap::new(),
             uploads: read

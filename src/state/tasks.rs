@@ -20,6 +20,7 @@ use crate::refusal::{Change, Refusal};
 use crate::tombstones::Cause;
 use crate::{
     Cluster, DeferredJob, SAFE_MOVES, deferred, placements, rotation, service_addresses, services,
+    task_ports,
 };
 
 /// A transition of a task or of a rolling update.
@@ -365,8 +366,10 @@ pub(super) fn reserve_for_owner(
         |task: &Task| task.owner() == reservation.owner || cluster.feature_level() < SAFE_MOVES;
     let waiting = known.filter(|task| task.is_waiting() && is_same(task));
     let task = waiting.ok_or(Refusal::StaleTasks { service })?;
-    let node = reservation.node;
+    let (node, ports) = (reservation.node, reservation.ports.clone());
+    task_ports::check(cluster, service, &ports)?;
     let change = placements::reserve(cluster, realm, reservation)?;
+    task_ports::record(cluster, service, &ports);
     let mut next = next(cluster, &task, TaskState::Assigned);
     (next.node, next.request) = (Some(node), Some(request));
     set_should_run(cluster, &next, task.desired >= TaskState::Running);

@@ -69,6 +69,7 @@ impl Agent for NodeIngress {
         notifier: Notifier,
     ) -> io::Result<Self> {
         let state = serde_json::from_value::<State>(inherited.state).ok();
+        let is_restarted = state.is_none() && storage::load::<[u8; 32]>(KEY_FILE).is_some();
         let seed = private_key(state.as_ref().map(|state| state.seed))?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
@@ -99,7 +100,18 @@ impl Agent for NodeIngress {
             seed,
             _maintenance,
         };
-        ingress.configure(configuration);
+        let mut configuration = configuration.clone();
+        if is_restarted {
+            // The engine may have restarted too, and given the tasks' addresses to other containers.
+            let services = configuration
+                .ports
+                .iter_mut()
+                .flat_map(|it| &mut it.services);
+            services
+                .flat_map(|it| &mut it.backends)
+                .for_each(|it| it.direct = None);
+        }
+        ingress.configure(&configuration);
         Ok(ingress)
     }
 

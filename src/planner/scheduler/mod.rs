@@ -80,6 +80,8 @@ pub use rescheduling::image_copies::second_copy_target;
 pub use rescheduling::{
     Departure, Departures, NodeLossPlan, StandbyGroup, VolumeDeparture, WithVolumes,
 };
+pub(crate) use tasks::backend_ports;
+pub use tasks::backend_ports::why_reserved;
 pub use tasks::distribution::Distribution;
 pub(crate) use tasks::eligibility::Eligibility;
 pub use tasks::eligibility::constraints;

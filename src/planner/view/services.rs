@@ -12,6 +12,7 @@ use flotilla_model::{NodeId, Placement, PortOrigin, PublishedPort, Service, Slot
 use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
+use crate::scheduler::why_reserved;
 
 /// Part of the status message of a task that was added to spread its service again.
 const RESPREAD: &str = "moved back to spread the service after a node loss";
@@ -190,7 +191,8 @@ pub(super) fn is_exclusive_task(view: &View<'_>, task: &Task) -> bool {
     service.is_some_and(|service| service.spec.read().is_ok_and(|spec| spec.is_exclusive()))
 }
 
-/// Returns an error message if a standalone container publishes a port that a service holds on all managers.
+/// Returns an error message if a standalone container publishes a port that a service holds on all managers, or
+/// any container one that is reserved for tasks.
 pub(super) fn port_of_a_service(view: &View<'_>, container: &Container) -> Option<String> {
     let placement = view.cluster.placement(container.request?)?;
     let mut ports = placement.ports.iter();
@@ -199,7 +201,10 @@ pub(super) fn port_of_a_service(view: &View<'_>, container: &Container) -> Optio
             protocol, number, ..
         } = claim.port;
         let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
-        let service = view.cluster.service_at(protocol, number)?;
+        let Some(service) = view.cluster.service_at(protocol, number) else {
+            let is_chosen_by_user = matches!(claim.origin, PortOrigin::Requested | PortOrigin::Waiting);
+            return why_reserved(view.cluster, protocol, number).filter(|_| is_chosen_by_user);
+        };
         (is_match && !placement.belongs_to_task()).then(|| {
             format!(
                 "port {number}/{protocol} is already in use by service {}, on all managers: publish another port",

@@ -47,6 +47,7 @@ use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
 use crate::scheduler::Eligibility;
+use crate::scheduler::backend_ports;
 use crate::view::{TaskObservation, View, services};
 
 pub use backlog::Backlogs;
@@ -242,19 +243,27 @@ fn actions(
 pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) -> Command {
     let service = view.cluster.service(task.service);
     let context = service.and_then(|service| ServiceContext::of(view, service, &[]));
-    let fails_update = context.is_some_and(|context| update::is_failed_by(&context, task));
+    // The next task gets another port at once. The conflict says nothing about the spec.
+    let is_excused = backend_ports::is_conflict(view, task, &why);
+    let fails_update =
+        !is_excused && context.is_some_and(|context| update::is_failed_by(&context, task));
+    let mut plan = Plan::default();
+    if is_excused {
+        plan.want(task.id, TaskState::Shutdown);
+    }
+    plan.step(TaskStep::Ended {
+        task: task.id,
+        state,
+        error: Some(why),
+        exit_code: None,
+        fails_update,
+        still_runs: false,
+        is_observed: false,
+    });
     Command::StepTasks {
         service: task.service,
         tasks_created: 0,
-        steps: vec![TaskStep::Ended {
-            task: task.id,
-            state,
-            error: Some(why),
-            exit_code: None,
-            fails_update,
-            still_runs: false,
-            is_observed: false,
-        }],
+        steps: plan.steps,
     }
 }
 

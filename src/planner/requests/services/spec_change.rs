@@ -20,6 +20,7 @@ use flotilla_state::{
 };
 
 use crate::requests::Error;
+use crate::scheduler::why_reserved;
 
 /// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
 const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -207,9 +208,24 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                     None => self.free_ingress(chosen.protocol, &ports)?,
                 };
             }
+            self.check_not_reserved(chosen, before)?;
             ports.push(chosen);
         }
         Ok(ports)
+    }
+
+    /// Refuses a newly published port to which an old route to another service's task may lead.
+    fn check_not_reserved(
+        &self,
+        port: ServicePort,
+        before: Option<&VersionedSpec>,
+    ) -> Result<(), Error> {
+        let (protocol, number) = (port.protocol, port.published);
+        let mut known = before.iter().flat_map(|before| &before.ports);
+        match why_reserved(self.cluster, protocol, number) {
+            Some(why) if !known.any(|it| it.published == number) => Err(Error::Conflict(why)),
+            _ => Ok(()),
+        }
     }
 
     /// Marks the ports on which a service has routes. Fails if they conflict with another service's routes.

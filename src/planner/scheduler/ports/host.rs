@@ -120,6 +120,7 @@ pub(crate) fn free_number(
             |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == number;
         !taken.iter().any(is_taken)
             && view.cluster.service_at(protocol, number).is_none()
+            && flotilla_state::task_ports::owner(view.cluster, number).is_none()
             && view.inventory.publisher(&node, &port).is_none()
             && !(random.is_port_avoided)(protocol, number)
     };

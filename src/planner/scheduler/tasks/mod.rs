@@ -1,5 +1,6 @@
 //! Scheduling rules that apply only to service tasks.
 
+pub(crate) mod backend_ports;
 pub(crate) mod distribution;
 pub(crate) mod eligibility;
 pub(crate) mod pending;

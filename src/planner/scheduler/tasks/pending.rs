@@ -25,7 +25,7 @@ use crate::access::check_references;
 use crate::access::container::{Source, judge};
 use crate::overlay::Program;
 use crate::routing::is_encrypted;
-use crate::scheduler::tasks::{ports, sockets};
+use crate::scheduler::tasks::{backend_ports, ports, sockets};
 use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::sockets::role_of;
 use crate::view::overlay::program_obstacle;
@@ -90,7 +90,7 @@ impl Scheduler {
         if has_headroom
             && let Some(choice) = self.place_safely(view, &input, image, &attempts, named, random)
         {
-            return waiting.on_node(view, choice.reservation(view, &input, named, None));
+            return waiting.on_node(view, choice.reservation(view, &input, named, None), random);
         }
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
         let last_resort = waiting
@@ -115,7 +115,11 @@ impl Scheduler {
                         );
                         self.recent.pass_over(request, why);
                     }
-                    return waiting.on_node(view, choice.reservation(view, &input, named, None));
+                    return waiting.on_node(
+                        view,
+                        choice.reservation(view, &input, named, None),
+                        random,
+                    );
                 }
                 Err(why) => refused = why,
             }
@@ -250,8 +254,8 @@ impl Waiting {
         })
     }
 
-    /// Requests the service's reservations rather than its limits, unless it has a team. The engine chooses the host ports
-    /// behind the ingress.
+    /// Requests the service's reservations rather than its limits, unless it has a team. The host ports behind the
+    /// ingress are chosen once the node is known.
     fn claims<'a>(&self, mut wanted: Create<'a>) -> Create<'a> {
         let resources = &self.spec.task.resources;
         if self.team.is_none() {
@@ -273,6 +277,7 @@ impl Waiting {
         &self,
         view: &View<'_>,
         mut reserved: Reservation,
+        random: &Random<'_>,
     ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
         let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
         if let Some(team) = &self.team {
@@ -284,6 +289,8 @@ impl Waiting {
             true => with_private_ports(body, &self.ports()),
             false => body,
         };
+        let of = (&*self.service, &*self.spec, &*self.task);
+        let body = backend_ports::assign(view, of, body, &mut reserved, random)?;
         // Names of volumes may have the node's name in them, which the draft did not know.
         let parsed = Body::parse(&body).map_err(conflict)?;
         let parsed = parsed.read().map_err(conflict)?;
