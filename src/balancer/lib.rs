@@ -72,6 +72,8 @@ pub struct Balancer {
 struct Shared {
     environment: Arc<dyn Environment>,
     relay: Arc<Relay>,
+    /// What the health URL reports. Only a node has one.
+    health: node::health::Health,
     max_clients: usize,
     clients: Arc<Semaphore>,
     /// Limits the connections to tasks in HTTP mode. One HTTP/2 client may need many.
@@ -90,6 +92,7 @@ impl Balancer {
             shared: Arc::new(Shared {
                 environment,
                 relay,
+                health: node::health::Health::default(),
                 max_clients: limit,
                 clients: Arc::new(Semaphore::new(limit)),
                 task_connections: Arc::new(Semaphore::new(limit)),

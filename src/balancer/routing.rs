@@ -3,7 +3,6 @@
 //! **Invariant**: a service keeps its [`Backends`] across updates, including waiting clients and idle connections.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
@@ -26,8 +25,6 @@ pub(crate) struct Upstream {
     pub(crate) backends: Arc<Backends>,
     /// The services that get requests, in HTTP mode.
     pub(crate) sites: ArcSwapOption<Sites>,
-    /// The result of the health URL.
-    pub(crate) is_healthy: AtomicBool,
     /// True once another process accepts the port's connections.
     pub(crate) is_released: watch::Sender<bool>,
 }
@@ -39,7 +36,6 @@ impl Upstream {
             purpose,
             backends: Arc::default(),
             sites: ArcSwapOption::empty(),
-            is_healthy: AtomicBool::new(false),
             is_released: watched(false),
         }
     }

@@ -5,7 +5,6 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -17,7 +16,6 @@ use tracing::Instrument as _;
 
 use crate::backends::Backends;
 use crate::listeners::Purpose;
-use crate::node::health;
 use crate::protocol::PortId;
 use crate::relay::{self, Stream};
 use crate::routing::Upstream;
@@ -66,9 +64,7 @@ async fn handle_connection(
 ) -> io::Result<()> {
     let shared = Arc::clone(&upstream.shared);
     match upstream.purpose {
-        Purpose::Health => {
-            Box::pin(health::respond(client, upstream.is_healthy.load(Relaxed))).await
-        }
+        Purpose::Health => Box::pin(shared.health.respond(client)).await,
         Purpose::Relay => {
             Box::pin(relay::serve(
                 &shared.relay,

@@ -129,6 +129,7 @@ impl Agent for NodeIngress {
             );
             relay.set_nodes(&configuration.nodes);
             self.environment.configure(configuration);
+            self.balancer.shared.health.configure(configuration);
             self.ports.lock().await.configure(configuration).await;
         });
     }
@@ -212,5 +213,11 @@ async fn maintain(
             checks::extend_ejections(&balancer).await;
         }
     };
-    futures_util::future::join(opening, checking).await;
+    let comparing = async {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            balancer.shared.health.compare().await;
+        }
+    };
+    futures_util::future::join3(opening, checking, comparing).await;
 }

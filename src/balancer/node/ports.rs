@@ -7,7 +7,6 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_agent::storage;
 
@@ -72,10 +71,7 @@ impl Ports {
         }
         let health = PortId::tcp(configuration.health_port);
         if is_free(health, &wanted) {
-            let upstream = self.balancer.register(health, None, Purpose::Health).await;
-            upstream
-                .is_healthy
-                .store(!configuration.is_draining, Relaxed);
+            self.balancer.register(health, None, Purpose::Health).await;
             wanted.insert(health, None);
         }
         for port in self.wanted.keys().filter(|it| !wanted.contains_key(it)) {

@@ -14,7 +14,7 @@ use flotilla_model::{Availability, NodeId, Service, ServiceFile};
 use flotilla_state::AGENTS;
 use flotilla_switch_protocol::agent::{Kind, Partial as _, PublicKey};
 use flotilla_switch_protocol::ingress::{
-    Certificate, CertificateName, Configuration, Node, Port, PortId, ShortId, Tls,
+    Certificate, CertificateName, Configuration, Node, Port, PortId, RoutesVersion, ShortId, Tls,
 };
 
 use super::{Plan, hash};
@@ -40,6 +40,8 @@ pub struct Draft {
     pub secrets: BTreeMap<CertificateName, Arc<ServiceFile>>,
     shared: Configuration,
     needs_relay: bool,
+    /// See [`RoutesVersion::planned`].
+    planned: i64,
     nodes: BTreeMap<NodeId, Part>,
 }
 
@@ -124,6 +126,7 @@ impl Draft {
         if draft.nodes.is_empty() {
             return Some(draft);
         }
+        draft.planned = view.cluster.now().as_millisecond();
         draft.needs_relay = needs_relay(view);
         draft.shared.health_port = view.policy().ingress_health_port;
         draft.shared.nodes = remote_nodes(view);
@@ -150,7 +153,7 @@ impl Draft {
         }
         self.shared.certificates = certificates;
         self.shared.manager_key = self.needs_relay.then_some(manager_key);
-        let shared = Shared::new(self.shared);
+        let shared = Shared::new(self.shared, Some(self.planned));
         let nodes = self.nodes.into_iter().map(|(node, part)| {
             let shared = Arc::clone(&shared);
             (
@@ -190,12 +193,14 @@ impl Draft {
 }
 
 impl Shared {
-    fn new(configuration: Configuration) -> Arc<Self> {
+    fn new(mut configuration: Configuration, planned: Option<i64>) -> Arc<Self> {
+        let hash = hash(&configuration);
+        configuration.routes = planned.map(|planned| RoutesVersion { planned, hash });
         let services = configuration.ports.iter().flat_map(|it| &it.services);
         let routed = services.flat_map(|it| &it.backends).filter(|it| it.accepts);
         Arc::new(Self {
             routed: routed.map(|it| it.container).collect(),
-            hash: hash(&configuration),
+            hash,
             configuration,
         })
     }
@@ -205,7 +210,7 @@ impl NodeConfiguration {
     /// Returns the configuration that closes all ports of an ingress before it is removed.
     pub fn closing(node: NodeId) -> Self {
         Self {
-            shared: Shared::new(Configuration::default()),
+            shared: Shared::new(Configuration::default(), None),
             node,
             part: Part::default(),
         }

@@ -42,6 +42,18 @@ pub struct Configuration {
     /// The tasks that may be serving, but whose ports the leader does not know.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unobserved: BTreeSet<ShortId>,
+    /// The version of the part that all nodes share. An older manager does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routes: Option<RoutesVersion>,
+}
+
+/// Lets nodes find out which of them has newer routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoutesVersion {
+    /// The time of the last command before they were planned, in milliseconds since 1970. It never decreases.
+    pub planned: i64,
+    /// Equal for equal routes, whenever they were planned.
+    pub hash: u64,
 }
 
 impl Partial for Configuration {
