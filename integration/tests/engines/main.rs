@@ -20,6 +20,7 @@ mod lab;
 mod loss;
 mod machines;
 mod managers;
+mod operations;
 mod overlay;
 mod protection;
 mod reach;
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         dashboard::suite(),
         differential::suite(),
         sdks::suite(),
+        operations::suite(),
         cli::suite(),
         services::suite(),
         managers::suite(),
