@@ -5,11 +5,15 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-use crate::install;
+use crate::flotilla::Flotilla;
+use crate::{install, wait};
+
+const FOLLOW_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A fake clock. Clones share its offset.
 #[derive(Debug, Clone)]
@@ -34,6 +38,14 @@ impl Clock {
         let new = self.dir.path().join("new");
         fs::write(&new, format!("{ahead:+}\n"))?;
         fs::rename(&new, self.file()).context("cannot set a clock")
+    }
+
+    /// Sets the offset, and waits until a manager with this clock has stopped ignoring the jump.
+    pub fn set_for_good(&self, ahead: i64, manager: &Flotilla) -> Result<()> {
+        self.set(ahead)?;
+        wait::until_true("the manager to follow its clock", FOLLOW_TIMEOUT, || {
+            Ok(manager.log().contains("followed the jump"))
+        })
     }
 
     fn file(&self) -> PathBuf {

@@ -1,13 +1,24 @@
 //! The only source of time and randomness, so that a simulator can control both.
 //!
+//! A manager's wall clock does not follow a jump of the system's clock until the manager [accepts](accept) it.
+//!
 //! **Invariant**: in a thread with a simulation, all values from here depend on the seed alone.
 
 use std::cell::RefCell;
+use std::sync::LazyLock;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use raft_store::sim::SeededRng;
 use rand::Rng;
+
+/// A larger difference between two clocks counts as a jump.
+pub const MAX_STEP: SignedDuration = SignedDuration::from_secs(2);
+
+/// The wall-clock time at the origin of [`Reading::elapsed`], in microseconds. Zero until [`ignore_jumps`] is called.
+static ORIGIN: AtomicI64 = AtomicI64::new(0);
 
 thread_local! {
     static SIMULATED: RefCell<Option<Simulated>> = const { RefCell::new(None) };
@@ -17,6 +28,8 @@ thread_local! {
 struct Simulated {
     started_at: Timestamp,
     from: Instant,
+    /// Takes the place of [`ORIGIN`].
+    origin: AtomicI64,
     rng: SeededRng,
 }
 
@@ -30,6 +43,7 @@ pub fn simulate(started_at: Timestamp, seed: u64) -> Simulation {
     let simulated = Simulated {
         started_at,
         from: instant(),
+        origin: AtomicI64::new(0),
         rng: SeededRng::new(seed),
     };
     SIMULATED.set(Some(simulated));
@@ -42,18 +56,91 @@ impl Drop for Simulation {
     }
 }
 
-/// Returns the wall-clock time.
+/// Makes the system's clock jump in this thread's simulation.
+pub fn simulate_jump(by: SignedDuration) {
+    SIMULATED.with_borrow_mut(|simulated| {
+        if let Some(simulated) = simulated {
+            simulated.started_at = shifted(simulated.started_at, by);
+        }
+    });
+}
+
+/// Both clocks of the system at one moment.
+struct Reading<'a> {
+    wall: Timestamp,
+    elapsed: Duration,
+    origin: &'a AtomicI64,
+}
+
+impl Reading<'_> {
+    /// Returns the origin that this reading implies.
+    fn implied_origin(&self) -> i64 {
+        let elapsed = i64::try_from(self.elapsed.as_micros()).unwrap_or_default();
+        self.wall.as_microsecond() - elapsed
+    }
+
+    fn deviation(&self) -> SignedDuration {
+        match self.origin.load(Relaxed) {
+            0 => SignedDuration::ZERO,
+            origin => SignedDuration::from_micros(self.implied_origin() - origin),
+        }
+    }
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "all clock reads go through this module"
 )]
+fn read<T>(with: impl FnOnce(Reading<'_>) -> T) -> T {
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    SIMULATED.with_borrow(|simulated| {
+        with(match simulated {
+            Some(simulated) => {
+                let elapsed = instant().saturating_duration_since(simulated.from);
+                Reading {
+                    wall: simulated
+                        .started_at
+                        .checked_add(elapsed)
+                        .unwrap_or(Timestamp::MAX),
+                    elapsed,
+                    origin: &simulated.origin,
+                }
+            }
+            None => Reading {
+                elapsed: STARTED.elapsed(),
+                wall: Timestamp::now(),
+                origin: &ORIGIN,
+            },
+        })
+    })
+}
+
+fn shifted(time: Timestamp, by: SignedDuration) -> Timestamp {
+    time.checked_add(by).unwrap_or(time)
+}
+
+/// Returns the wall-clock time.
 pub fn now() -> Timestamp {
-    let simulated = SIMULATED.with_borrow(|simulated| {
-        let simulated = simulated.as_ref()?;
-        let elapsed = instant().saturating_duration_since(simulated.from);
-        simulated.started_at.checked_add(elapsed).ok()
-    });
-    simulated.unwrap_or_else(Timestamp::now)
+    read(|reading| match reading.deviation() {
+        jump if jump.abs() > MAX_STEP => shifted(reading.wall, -jump),
+        _ => reading.wall,
+    })
+}
+
+/// Takes the system's present time as correct. From here on, [`now`] ignores jumps that are not accepted.
+pub fn ignore_jumps() {
+    read(|reading| reading.origin.store(reading.implied_origin(), Relaxed));
+}
+
+/// Returns by how much the system's clock was set forward, beyond what is accepted.
+pub fn deviation() -> SignedDuration {
+    read(|reading| reading.deviation())
+}
+
+/// Lets [`now`] follow a [`deviation`].
+pub fn accept(deviation: SignedDuration) {
+    let micros = i64::try_from(deviation.as_micros()).unwrap_or_default();
+    read(|reading| reading.origin.fetch_add(micros, Relaxed));
 }
 
 /// Returns the monotonic time. It follows tokio's clock, which tests can pause.
@@ -105,5 +192,24 @@ mod tests {
         drop(simulation);
         assert!(now().duration_since(started_at).as_secs() > 90);
         assert_ne!(random_bytes::<16>(), random_bytes::<16>());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_jump_counts_once_it_is_accepted() {
+        for hours in [2, -2] {
+            let (start, jump) = (
+                Timestamp::constant(1_800_000_000, 0),
+                SignedDuration::from_hours(hours),
+            );
+            let _simulation = simulate(start, 7);
+            ignore_jumps();
+            simulate_jump(jump);
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            assert_eq!(now().duration_since(start).as_secs(), 10);
+            assert_eq!(deviation(), jump);
+            accept(jump);
+            assert_eq!(now().duration_since(start).as_secs(), 10 + jump.as_secs());
+            assert!(deviation().is_zero());
+        }
     }
 }

@@ -49,6 +49,7 @@ impl Cluster {
         match body {
             Command::InitCluster { cluster, .. } => Ok(Change::Initialised(cluster)),
             Command::RaiseFeatureLevel { level } => Ok(raise_feature_level(self, level)),
+            Command::SetTime { from, to } => Ok(crate::time::set(self, from, to)),
             Command::SetPolicy(policy) => {
                 if let Some(initialisation) = &mut self.initialisation {
                     initialisation.settings.policy = policy;
@@ -364,7 +365,7 @@ fn raise_feature_level(cluster: &mut Cluster, level: u32) -> Change {
     Change::FeatureLevel(cluster.feature_level())
 }
 
-/// Advances the cluster's monotonic time, and drops expired tombstones with their deferred removals.
+/// Advances the cluster's time, and drops expired tombstones with their deferred removals.
 pub(super) fn advance_time(cluster: &mut Cluster, at: jiff::Timestamp) {
     cluster.now = cluster.now.max(at);
     for tombstone in cluster.tombstones.expire(cluster.now) {

@@ -22,8 +22,8 @@ use crate::volume_holds::Whereabouts;
 use crate::{
     ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
     MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES,
-    SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TLS_FILES, TaskStep, TeamStep, UPLOADS,
-    VOLUME_RECOVERY,
+    SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES, TaskStep,
+    TeamStep, UPLOADS, VOLUME_RECOVERY,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -108,6 +108,13 @@ pub enum Command {
     RaiseFeatureLevel {
         /// The level.
         level: u32,
+    },
+    /// Moves the cluster's time, and all delays with it, because the leader's clock is different now.
+    SetTime {
+        /// The present time by the former clock, or any earlier one if that is unknown.
+        from: Timestamp,
+        /// The present time by the new clock.
+        to: Timestamp,
     },
     /// Invalidates all earlier join tokens.
     RotateJoinToken {
@@ -723,6 +730,7 @@ impl Command {
             Self::Reserve(new) if crate::task_ports::claims(&new.ports).next().is_some() => {
                 TASK_PORTS
             }
+            Self::SetTime { .. } => TIME_CHANGES,
             Self::StepMonitoring { .. } => MONITORING,
             Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
             Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,

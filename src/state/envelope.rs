@@ -52,6 +52,8 @@ pub const VOLUME_RECOVERY: u32 = 10;
 pub const SAFE_UPDATES: u32 = 10;
 /// The feature level at which the cluster chooses the host ports of tasks.
 pub const TASK_PORTS: u32 = 10;
+/// The feature level at which stored times follow a change of the leader's clock.
+pub const TIME_CHANGES: u32 = 10;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,6 +52,7 @@ mod tasks;
 mod teams;
 #[cfg(test)]
 mod tests;
+mod time;
 mod tombstones;
 pub mod uploads;
 pub mod volume_holds;
@@ -83,7 +84,7 @@ pub use deferred::DeferredJob;
 pub use envelope::{
     ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
     NEWER_SETTINGS, OVERLAYS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
-    TASK_PORTS, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
+    TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -114,8 +115,10 @@ pub type View = Arc<Cluster>;
 pub struct Cluster {
     key: at_rest::Key,
     initialisation: Option<Initialisation>,
-    /// The newest timestamp of any command.
+    /// The newest timestamp of any command since the time was last set.
     now: Timestamp,
+    /// By how much the time was set back.
+    rewound: jiff::SignedDuration,
     nodes: OrdMap<NodeId, Arc<Node>>,
     placements: OrdMap<RequestId, Arc<Placement>>,
     networks: OrdMap<NetworkId, Arc<Network>>,
@@ -246,7 +249,7 @@ impl Cluster {
             .map_or(FEATURE_LEVEL, |initialisation| initialisation.feature_level)
     }
 
-    /// Returns the newest timestamp of any command.
+    /// Returns the newest timestamp of any command since the time was last set.
     pub fn now(&self) -> Timestamp {
         self.now
     }

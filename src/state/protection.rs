@@ -228,7 +228,7 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
 
 /// Returns a new pairing or epoch. It is based on the time, so that it also exceeds the numbers from before a promotion.
 pub(super) fn next_number(cluster: &Cluster, own: &Protection) -> u64 {
-    let now = u64::try_from(cluster.now.as_microsecond()).unwrap_or_default();
+    let now = u64::try_from(cluster.monotonic_time().as_microsecond()).unwrap_or_default();
     now.max(own.standby.map_or(0, |it| it.epoch).saturating_add(1))
 }
 

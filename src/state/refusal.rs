@@ -20,6 +20,8 @@ pub enum Change {
     Initialised(ClusterId),
     /// The settings were updated.
     Policy,
+    /// The time was set.
+    Time,
     /// The monitoring records were updated.
     Monitoring,
     /// The cluster has a certificate authority.

@@ -77,6 +77,8 @@ struct SnapshotRef<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     monitoring: Option<StoredMonitoring>,
     join_generation: u64,
+    #[serde(skip_serializing_if = "jiff::SignedDuration::is_zero")]
+    rewound: jiff::SignedDuration,
     services: ServiceRecords,
 }
 
@@ -131,6 +133,8 @@ struct Snapshot {
     #[serde(default)]
     join_generation: u64,
     #[serde(default)]
+    rewound: jiff::SignedDuration,
+    #[serde(default)]
     services: ServiceRecords,
 }
 
@@ -182,6 +186,7 @@ impl Cluster {
             key: Default::default(),
             initialisation: read.initialisation,
             now: read.now,
+            rewound: read.rewound,
             nodes: read
                 .nodes
                 .into_iter()
@@ -270,6 +275,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         format: FORMAT,
         initialisation: &cluster.initialisation,
         now: cluster.now,
+        rewound: cluster.rewound,
         nodes: cluster.nodes.values().map(Arc::as_ref).collect(),
         placements: cluster.placements.values().map(Arc::as_ref).collect(),
         networks: cluster.networks.values().map(Arc::as_ref).collect(),

@@ -152,8 +152,8 @@ impl Agents {
         let (request, minimum) = match &target.configuration {
             Some((hash, configuration)) if applied != Some(*hash) => {
                 // The time of the last command fences off a deposed leader, but not one restored from a backup.
-                let now =
-                    u64::try_from(self.core.cluster().now().as_millisecond()).unwrap_or_default();
+                let now = u64::try_from(self.core.cluster().monotonic_time().as_millisecond())
+                    .unwrap_or_default();
                 known.revision = now.max(known.revision.saturating_add(1));
                 (
                     configuration.request(known.revision, self.handover_token(host.info.id)),

@@ -4,6 +4,7 @@ mod access;
 pub(crate) mod attempts;
 mod barriers;
 mod certificates;
+mod clock_changes;
 mod expected_state;
 mod failed_tasks;
 mod history;

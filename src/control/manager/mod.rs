@@ -164,6 +164,7 @@ impl Manager {
             tasks.spawn_until_stopped(info_span!("host checks"), nodes().check_hosts());
             let following = Arc::clone(&self.core).follow_reads();
             tasks.spawn_until_stopped(info_span!("shared reads"), following);
+            tasks.spawn_until_stopped(info_span!("clock"), Arc::clone(&self.core).follow_clock());
             let watching = Arc::clone(&self.networks).watch_networks();
             tasks.spawn_until_stopped(info_span!("networks"), watching);
             tasks.spawn_until_stopped(info_span!("agents"), Arc::clone(&self.agents).watch());

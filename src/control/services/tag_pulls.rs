@@ -194,6 +194,11 @@ impl Services {
 }
 
 impl TagPulls {
+    /// Makes later tasks pull again, because the times of the pulls no longer compare with theirs.
+    pub(crate) fn forget_all(&self) {
+        self.0.lock().clear();
+    }
+
     /// Returns the pull that serves a task. Calls `start` if that takes a new one.
     fn for_task(
         &self,

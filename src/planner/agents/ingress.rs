@@ -126,7 +126,7 @@ impl Draft {
         if draft.nodes.is_empty() {
             return Some(draft);
         }
-        draft.planned = view.cluster.now().as_millisecond();
+        draft.planned = view.cluster.monotonic_time().as_millisecond();
         draft.needs_relay = needs_relay(view);
         draft.shared.health_port = view.policy().ingress_health_port;
         draft.shared.nodes = remote_nodes(view);

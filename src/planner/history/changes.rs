@@ -213,7 +213,9 @@ fn node_events<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
         (old.availability != new.availability, availability),
         (old.endpoint != new.endpoint, "has a new endpoint"),
         (
-            new.maintained_until > old.maintained_until,
+            // Both times change together if the cluster's time is set.
+            new.maintained_until > old.maintained_until
+                && (old.maintained_until.is_none() || new.since == old.since),
             "is in maintenance",
         ),
         (

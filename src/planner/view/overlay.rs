@@ -384,7 +384,7 @@ pub fn configuration_without_members(
         } else {
             FORMAT
         },
-        revision: u64::try_from(view.cluster.now().as_millisecond()).unwrap_or_default(),
+        revision: u64::try_from(view.cluster.monotonic_time().as_millisecond()).unwrap_or_default(),
         network: network.name.clone(),
         block,
         device: Device {

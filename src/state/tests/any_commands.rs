@@ -166,6 +166,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             moves: Vec::new(),
             volumes: Some(request(100 + number)),
         }),
+        1 => (0i64..30_000, 0i64..30_000).prop_map(|(from, to)| Command::SetTime { from: second(from), to: second(to) }),
         1 => Just(Command::RaiseFeatureLevel { level: MOVES }),
         1 => Just(Command::RaiseFeatureLevel { level: FEATURE_LEVEL }),
         4 => (0u8..3, prop::option::of(on()), 0u8..4).prop_map(|(name, node, kind)| {
@@ -302,6 +303,7 @@ proptest! {
             let bytes = envelope.encode();
             let (is_request, before) = (is_request(&command), world.cluster.clone());
             let outcome = world.apply(command);
+            prop_assert!(world.cluster.monotonic_time() >= before.monotonic_time());
             if is_request {
                 prop_assert_eq!(overbooked(&before, &world.cluster), Vec::<String>::new());
             }

@@ -300,7 +300,7 @@ fn lasting_conditions(lab: &Lab) -> Result<()> {
     for about in ["NodeLost", "ReplicaStale"] {
         webhook.expect(about, &["[FIRING]", "[RESOLVED]"])?;
     }
-    clock.set(360 * 86_400)?;
+    clock.set_for_good(360 * 86_400, &cluster.manager)?;
     webhook.expect("BackupStale", &["[FIRING]"])?;
     webhook.expect("CertificateExpiring", &["[FIRING]"])
 }

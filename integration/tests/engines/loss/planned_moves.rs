@@ -206,7 +206,7 @@ pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
         Ok(())
     };
     assert_output("rebalance --dry-run", "less than 10 minutes ago", 6)?;
-    clock.set(11 * 60)?;
+    clock.set_for_good(11 * 60, &cluster.manager)?;
     assert_output("rebalance --dry-run", "6 -> 2", 6)?;
     assert_output(
         "rebalance --max-moves 1",

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod causes;
+mod clocks;
 mod moves;
 mod prunes;
 mod releases;
@@ -41,6 +42,7 @@ pub(crate) fn suite() -> Suite {
             "a_repeated_bad_release_rolls_back_to_the_good_one",
             releases::repeated,
         ),
+        case("restarts_continue_after_a_clock_jump", clocks::jump),
         case("a_bad_secret_leaves_a_replica_running", releases::secret),
         case(
             "a_prune_or_a_kill_does_not_pause_an_update",
