@@ -93,7 +93,12 @@ impl Manager {
             }
             DeferredJob::RemoveHelpers => self.rescheduler.remove_helpers(host).await,
             DeferredJob::RemoveVolume { name } => {
-                self.volumes.remove_deferred_volume(host, name).await
+                let removed = self.volumes.remove_deferred_volume(host, name).await;
+                if removed.is_err() && host.is_up() {
+                    // A late create may have added a helper with this volume after its move was cleaned up.
+                    self.rescheduler.remove_helpers(host).await?;
+                }
+                removed
             }
             DeferredJob::RemoveImage { image, removal } => {
                 self.images
