@@ -1,7 +1,8 @@
 //! The [leases](flotilla_switch_protocol::lease) of a node's volumes. The writers of a volume are frozen while its lease
 //! has expired, and are killed once its standby was promoted.
 //!
-//! **Invariant**: a lease whose record cannot be read still applies.
+//! **Invariant**: a lease whose record cannot be read still applies. No lease is adopted before the node knows whom it
+//! would have to freeze.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,8 +23,8 @@ pub struct Leases {
     holders: Holders,
     /// For each volume, the result of the last request to its standby.
     contacts: BTreeMap<String, Result<(), String>>,
-    /// The volumes with a writer that cannot be frozen, each with the reason.
-    obstacles: BTreeMap<String, String>,
+    /// The volumes whose writers are known, each with the reason if one of them cannot be frozen.
+    obstacles: BTreeMap<String, Option<String>>,
 }
 
 /// What a node must do about a volume that has a lease.
@@ -129,11 +130,12 @@ impl Leases {
                 Ok(_) => Err("its standby does not accept it".to_owned()),
                 Err(why) => Err(why.clone()),
             };
-            let obstacle = self.obstacles.get(volume);
+            let known = self.obstacles.get(volume);
+            let obstacle = known.and_then(Option::as_ref);
             let primary = configuration.primaries.get(volume);
             let wanted = primary
                 .and_then(|it| it.epoch)
-                .filter(|_| obstacle.is_none());
+                .filter(|_| known == Some(&None));
             match (&contact, *obeyed, self.holders.get_mut(volume)) {
                 (Ok(()), Some(epoch), Some(holder)) => holder.renew(epoch, sent),
                 (Ok(()), None, _) => new.extend(wanted.map(|epoch| (volume.clone(), epoch))),
@@ -156,11 +158,20 @@ impl Leases {
         }
     }
 
-    /// Records why a volume's writers cannot be frozen. Its lease then [looks lost](Self::reported), so the leader ends
-    /// the epoch, and the next one is not adopted. Until then, renewals keep the copy from being promoted.
+    /// Returns the volumes whose writers the node must know, and forgets what it knows about the others.
+    pub fn watched(&mut self, configuration: &Configuration) -> BTreeSet<String> {
+        let primaries = configuration.primaries.iter();
+        let wanted = primaries.filter_map(|(volume, it)| it.epoch.map(|_| volume));
+        let watched = BTreeSet::from_iter(wanted.chain(self.holders.keys()).cloned());
+        self.obstacles.retain(|volume, _| watched.contains(volume));
+        watched
+    }
+
+    /// Records that a volume's writers are known, or why they cannot be frozen. In that case its lease
+    /// [looks lost](Self::reported), so the leader ends the epoch, and the next one is not adopted. Until then, renewals
+    /// keep the copy from being promoted.
     pub fn set_obstacle(&mut self, volume: &str, why: Option<String>) {
-        self.obstacles.remove(volume);
-        self.obstacles.extend(why.map(|it| (volume.to_owned(), it)));
+        self.obstacles.insert(volume.to_owned(), why);
     }
 
     /// Returns the epoch of a volume's lease and the time without a grant, as the leader is told.
@@ -168,6 +179,7 @@ impl Leases {
         let least = self
             .obstacles
             .get(volume)
+            .and_then(Option::as_ref)
             .map_or(Duration::ZERO, |_| SILENCE);
         (self.holders.get(volume)).map(|it| (it.epoch, it.silence(now).max(least)))
     }
@@ -216,13 +228,31 @@ mod tests {
         leases.adopt(new, saved, at(second));
     }
 
+    fn with_known_writers() -> Leases {
+        let mut leases = Leases::default();
+        leases.set_obstacle("data", None);
+        leases
+    }
+
     fn is_frozen(leases: &Leases, second: u64) -> bool {
         leases.expired(&primary(), at(second)).contains("data")
     }
 
     #[test]
+    fn no_lease_is_adopted_before_the_writers_are_known() {
+        let mut leases = with_known_writers();
+        assert!(leases.watched(&Configuration::default()).is_empty());
+        assert!(leases.watched(&primary()).contains("data"));
+        exchange(&mut leases, 0, true, &Ok(()));
+        assert!(leases.holders().is_empty());
+        leases.set_obstacle("data", None);
+        exchange(&mut leases, 1, true, &Ok(()));
+        assert_eq!(leases.reported("data", at(1)), Some((EPOCH, at(0))));
+    }
+
+    #[test]
     fn no_epoch_is_adopted_while_a_writer_cannot_be_frozen() {
-        let mut leases = Leases::default();
+        let mut leases = with_known_writers();
         exchange(&mut leases, 0, true, &Ok(()));
         leases.set_obstacle("data", Some("no cgroup".to_owned()));
         exchange(&mut leases, 7, true, &Ok(()));
@@ -245,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_lease_applies_once_the_standby_has_responded() {
-        let mut leases = Leases::default();
+        let mut leases = with_known_writers();
         exchange(&mut leases, 0, false, &Ok(()));
         assert!(!is_frozen(&leases, 100));
         exchange(&mut leases, 100, true, &Ok(()));
@@ -258,7 +288,7 @@ mod tests {
 
     #[test]
     fn the_standby_learns_of_a_lease_only_once_it_is_on_disk() {
-        let (mut leases, full) = (Leases::default(), Err("the disk is full".to_owned()));
+        let (mut leases, full) = (with_known_writers(), Err("the disk is full".to_owned()));
         exchange(&mut leases, 0, true, &full);
         assert_eq!(leases.requests(&primary(), "b")[0].2, None);
         assert_eq!(leases.contact("data"), Some(&full));
@@ -268,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_restart_neither_ends_nor_extends_a_lease() {
-        let mut before = Leases::default();
+        let mut before = with_known_writers();
         exchange(&mut before, 0, true, &Ok(()));
         for epochs in [Some(before.epochs()), None] {
             let restarted = Leases::restore(epochs.clone(), before.holders(), &primary());

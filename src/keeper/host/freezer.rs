@@ -179,6 +179,13 @@ impl Freezer {
         }
     }
 
+    /// Tells the watchdog about new leases, before the next heartbeat does.
+    pub(crate) fn add_leases(&self, leases: BTreeMap<String, Duration>) {
+        if let Some(heartbeats) = &self.heartbeats {
+            heartbeats.add_leases(leases);
+        }
+    }
+
     /// Tells the watchdog that the keeper's exit is planned, and needs no fence.
     pub(crate) fn announce_exit(&self) {
         if let Some(heartbeats) = &self.heartbeats {

@@ -66,6 +66,10 @@ impl Heartbeats {
         self.send(|it| it.leases = leases);
     }
 
+    pub(super) fn add_leases(&self, leases: BTreeMap<String, Duration>) {
+        self.send(|it| it.leases.extend(leases));
+    }
+
     pub(super) fn send_leaving(&self) {
         self.send(|it| it.is_leaving = true);
     }

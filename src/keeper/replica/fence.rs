@@ -36,7 +36,7 @@ pub(crate) struct Fence {
     leases: Mutex<Leases>,
     /// Serialises writes to the files.
     saving: Mutex<()>,
-    /// The last known writers of each volume that has a lease.
+    /// The last known writers of each volume that has a lease, or is to get one.
     writers: Mutex<Writers>,
     /// The standby nodes that have a thread.
     renewing: Mutex<BTreeSet<String>>,
@@ -103,28 +103,35 @@ pub(crate) fn enforce(context: &Context) {
             freezer.thaw(&Reason::Fence(volume));
         }
         freezer.retry_thaws();
-        freezer.send_heartbeat(leases.expiries(&configuration, now));
+        send_heartbeat(context, &configuration, now);
         thread::sleep(CHECK_INTERVAL);
     }
 }
 
+/// Tells the watchdog about the leases that had not expired at `checked`. The writers of the others must be frozen.
+fn send_heartbeat(context: &Context, configuration: &Configuration, checked: Duration) {
+    // The lock keeps an older heartbeat from following a newer one.
+    let leases = context.fence.leases.lock();
+    (context.host.freezer).send_heartbeat(leases.expiries(configuration, checked));
+}
+
 /// Keeps track of the writers, kills those of superseded volumes, and forgets obsolete leases, for ever.
 pub(crate) fn watch_writers(context: &Context) {
-    let (fence, mut refreshed) = (&context.fence, None);
+    let (fence, mut refreshed, mut before) = (&context.fence, None, BTreeSet::new());
     loop {
         let (leases, now) = (fence.leases(), clock::monotonic());
         let is_due = refreshed.is_none_or(|at| now >= at + WRITERS_INTERVAL);
-        let holders = leases.holders();
-        fence
-            .writers
-            .lock()
-            .retain(|volume, _| holders.contains_key(volume));
-        for (volume, lease) in holders {
-            if is_due || lease.silence(now) >= SILENCE {
+        let watched = fence.leases.lock().watched(&context.configuration());
+        (fence.writers.lock()).retain(|volume, _| watched.contains(volume));
+        for volume in &watched {
+            let lease = leases.holders().get(volume);
+            let is_new = !before.contains(volume);
+            if is_due || is_new || lease.is_some_and(|it| it.silence(now) >= SILENCE) {
                 // After an error, the last known writers are used.
                 let _ = refresh(context, volume);
             }
         }
+        before = watched;
         refreshed = if is_due { Some(now) } else { refreshed };
         thread::sleep(CHECK_INTERVAL);
     }
@@ -135,20 +142,7 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
     if duty == Duty::Release {
         return fence.release(volume);
     }
-    let writers =
-        (context.host.writers_of(volume, &fence.writers_of(volume))).inspect_err(|error| {
-            if matches!(error, Error::NoCgroup(_)) {
-                fence
-                    .leases
-                    .lock()
-                    .set_obstacle(volume, Some(error.to_string()));
-            }
-        })?;
-    fence.leases.lock().set_obstacle(volume, None);
-    let known = (fence.writers.lock()).insert(volume.to_owned(), writers.clone());
-    if known.as_ref() != Some(&writers) {
-        context.host.freezer.announce_writers(volume, &writers);
-    }
+    let writers = find_writers(context, volume)?;
     match (duty, &*writers) {
         (Duty::Release | Duty::Watch, _) => Ok(()),
         (Duty::Kill, []) => fence.release(volume),
@@ -158,6 +152,23 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
             context.host.engine.kill(&it.id)
         }),
     }
+}
+
+/// Asks the engine for the writers of a volume, and tells the watchdog.
+fn find_writers(context: &Context, volume: &str) -> Result<Vec<Writer>> {
+    let fence = &context.fence;
+    let found = context.host.writers_of(volume, &fence.writers_of(volume));
+    if let Err(error @ Error::NoCgroup(_)) = &found {
+        (fence.leases.lock()).set_obstacle(volume, Some(error.to_string()));
+    }
+    let found = found?;
+    let mut known = fence.writers.lock();
+    if known.insert(volume.to_owned(), found.clone()).as_ref() != Some(&found) {
+        context.host.freezer.announce_writers(volume, &found);
+    }
+    drop(known);
+    fence.leases.lock().set_obstacle(volume, None);
+    Ok(found)
 }
 
 /// Starts a thread for each standby node that has none.
@@ -194,6 +205,11 @@ fn renew_with(context: &Context, node: &str) {
             .record(&configuration, (&requests, sent), &response);
         if !new.is_empty() {
             fence.adopt(new);
+            // The next request makes the standby rely on the lease, and the keeper may end at any moment.
+            context
+                .host
+                .freezer
+                .add_leases((fence.leases()).expiries(&configuration, clock::monotonic()));
         }
         if let Some(_saving) = fence.saving.try_lock() {
             // Without it, a restarted keeper freezes the writers until its first renewal.

@@ -121,6 +121,9 @@ impl Process {
     fn renew(&mut self, node: &mut Node, others: &mut Keepers) {
         let (configuration, now) = (&self.configuration, others.now);
         self.leases.forget_contacts(configuration);
+        if self.leases.watched(configuration).contains(VOLUME) && !node.host.is_hung() {
+            self.leases.set_obstacle(VOLUME, None);
+        }
         let primary = configuration.primaries.get(VOLUME);
         let Some(primary) = primary.filter(|_| now >= self.next_renewal) else {
             return;
