@@ -19,7 +19,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, Subject, spawn};
 use crate::error::{Error, Result};
-use crate::host::watchdog::Heartbeats;
+use crate::host::heartbeats::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::store::Store;
 use crate::replica::{fence, rounds, scrub};
@@ -68,7 +68,7 @@ impl Agent for Keeper {
                 let context = Context {
                     seed,
                     identity,
-                    host: Host::open(volume, Heartbeats::start()?),
+                    host: Host::open(volume, Heartbeats::start(lock)?),
                     configuration: shared,
                     problems: Mutex::default(),
                     is_recovering: true.into(),
@@ -185,6 +185,9 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
     // A full or failing disk must not end the keeper. The next one checks again.
     let _ = backup::inbox::clear_after_reboot(Path::new(STATE_DIRECTORY), clock::boot());
     loop {
+        let started = context.host.freezer.ensure_watchdog();
+        let started = started.map_err(|error| format!("cannot start its watchdog: {error}"));
+        context.report(Subject::Watchdog, started);
         fence::start_renewals(context)?;
         rounds::start_due(context)?;
         jobs::start_new(context)?;

@@ -50,6 +50,7 @@ pub(crate) struct Context {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Fencing,
+    Watchdog,
     Recovery,
     Port,
     Cleanup,

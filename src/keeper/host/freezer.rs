@@ -20,12 +20,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Engine, Writer};
-use super::watchdog::{Heartbeats, Writers};
+use super::heartbeats::Heartbeats;
+use super::watchdog::Writers;
 use super::{clock, files};
 use crate::error::{Error, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-const CGROUPS: &str = "/sys/fs/cgroup";
+pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Why a container is frozen. It runs again when no reason is left.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -170,6 +171,11 @@ impl Freezer {
     /// Thaws the containers for which that has failed before.
     pub(crate) fn retry_thaws(&self) {
         drop(self.thaw_where(|_| false));
+    }
+
+    /// Replaces a watchdog that has ended.
+    pub(crate) fn ensure_watchdog(&self) -> io::Result<()> {
+        (self.heartbeats.as_ref()).map_or(Ok(()), Heartbeats::ensure_watchdog)
     }
 
     /// Tells the watchdog that the keeper works, and when its leases expire.

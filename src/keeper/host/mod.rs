@@ -5,6 +5,7 @@ mod direct_io;
 pub(crate) mod engine;
 pub(crate) mod files;
 pub(crate) mod freezer;
+pub(crate) mod heartbeats;
 pub(crate) mod hook;
 pub(crate) mod probes;
 pub(crate) mod stops;
@@ -22,9 +23,9 @@ use parking_lot::Mutex;
 
 use self::engine::{Engine, Writer};
 use self::freezer::Freezer;
+use self::heartbeats::Heartbeats;
 use self::stops::Stops;
 use self::volumes::Volume;
-use self::watchdog::Heartbeats;
 use crate::error::{Error, Result};
 use crate::stage::Stage;
 use crate::tree::IdMap;

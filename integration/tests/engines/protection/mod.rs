@@ -3,6 +3,7 @@
 mod backups;
 mod damage;
 mod examples;
+mod fences;
 mod hangs;
 mod recovery;
 mod replicas;
@@ -43,9 +44,11 @@ pub(crate) fn suite() -> Suite {
             "a_fenced_writer_dies_without_writing",
             replicas::killed_writer,
         ),
-        cluster_case("a_crashed_keeper_leaves_a_fence", replicas::crashed_keeper),
-        cluster_case("a_stopped_keeper_leaves_a_fence", replicas::stopped_keeper),
-        cluster_case("an_engine_shuts_down_unfenced", replicas::shutdown),
+        cluster_case("a_crashed_keeper_leaves_a_fence", fences::crashed_keeper),
+        cluster_case("a_stopped_keeper_leaves_a_fence", fences::stopped_keeper),
+        cluster_case("a_removed_keeper_leaves_a_fence", fences::removed_keeper),
+        cluster_case("a_paused_keeper_leaves_a_fence", fences::paused_keeper),
+        cluster_case("an_engine_shuts_down_unfenced", fences::shutdown),
         cluster_case("a_copy_waits_for_its_promotion", replicas::promotion),
         cluster_case(
             "a_data_directory_moves_to_its_standby",

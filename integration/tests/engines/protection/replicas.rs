@@ -7,9 +7,7 @@ use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::protection::{
-    Databases, KEEPER, TIMEOUT, keeper_pid, now, status, use_xfs, wait_for, wait_for_copy,
-};
+use integration::protection::{Databases, TIMEOUT, now, status, use_xfs, wait_for, wait_for_copy};
 use integration::{agents, harness, wait};
 
 use crate::protection::{
@@ -101,64 +99,6 @@ pub(crate) fn killed_writer(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     })?;
     ensure!(size()? == before, "the former writer resumed");
     Ok(())
-}
-
-/// An engine that hangs restarts no keeper, and its node is soon lost.
-pub(crate) fn crashed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (old, new) = start_writer(lab, cluster, "auto")?;
-    let crash = |pid| old.shell(&format!("kill -KILL {pid}"));
-    let first = keeper_pid(old)?;
-    crash(first)?;
-    wait::until_true("the next keeper", TIMEOUT, || Ok(keeper_pid(old)? != first))?;
-    wait_for_copy(&cluster.manager.unix(), "data")?;
-    keeps_writing(old)?;
-
-    let second = keeper_pid(old)?;
-    old.hang()?;
-    crash(second)?;
-    old.cut()?;
-    let resumed = wait::until("the new writer", TIMEOUT, || {
-        Ok(times(new)?.first().copied())
-    })?;
-    let last = old.shell("tail -n 1 /var/lib/docker/volumes/data/_data/times")?;
-    ensure!(
-        last.trim().parse::<f64>()? < resumed,
-        "two writers: {last} and {resumed}"
-    );
-    old.power_off()
-}
-
-/// A stopped keeper fences like a crashed one, but not when its node is removed.
-pub(crate) fn stopped_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (old, new) = start_writer(lab, cluster, "auto")?;
-    let keeper = agents::only(old, KEEPER)?;
-    old.cut()?;
-    Docker::new(&old.unix())?.run(&["stop", &keeper])?.ok()?;
-    let resumed = wait::until("the new writer", TIMEOUT, || {
-        Ok(times(new)?.first().copied())
-    })?;
-    ensure!(times(old)?.last() < Some(&resumed), "two writers");
-    wait_for_copy(&cluster.manager.unix(), "data")?;
-    cluster
-        .flotilla(&format!("node rm --force {}", new.name()))?
-        .ok()?;
-    agents::wait_until_removed(new)?;
-    keeps_writing(new)?;
-    old.power_off()
-}
-
-/// An engine that shuts down stops its keeper too, which must not freeze a database that is still saving its data.
-pub(crate) fn shutdown(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let host = lab.host(0);
-    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
-    let script = "trap \"sleep 4; touch /v/saved; exit\" TERM; while :; do sleep 0.1; done";
-    cluster.ok(&format!(
-        "run -d --stop-timeout 30 -v data:/v busybox sh -c '{script}'"
-    ))?;
-    wait_for_copy(&cluster.manager.unix(), "data")?;
-    host.stop_engine()?;
-    host.shell("ls /var/lib/docker/volumes/data/_data/saved")
-        .map(drop)
 }
 
 pub(crate) fn promotion(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
@@ -333,7 +273,7 @@ pub(crate) fn user_namespaces() -> Result<()> {
 }
 
 /// Starts a writer, protects its volume afterwards, and returns its host and its standby.
-fn start_writer<'a>(
+pub(super) fn start_writer<'a>(
     lab: &'a Lab,
     cluster: &Cluster,
     failover: &str,
@@ -350,13 +290,13 @@ fn start_writer<'a>(
 }
 
 /// Returns the times at which a host's writer wrote.
-fn times(host: &Host) -> Result<Vec<f64>> {
+pub(super) fn times(host: &Host) -> Result<Vec<f64>> {
     let log = Docker::new(&host.unix())?.run(&["logs", "writer"])?.ok()?;
     log.lines().map(|line| Ok(line.parse()?)).collect()
 }
 
 /// Fails unless the writer writes for longer than a lease lasts.
-fn keeps_writing(host: &Host) -> Result<()> {
+pub(super) fn keeps_writing(host: &Host) -> Result<()> {
     let start = *times(host)?.last().context("no writes")?;
     wait::until_true("further writes", TIMEOUT, || {
         Ok(times(host)?.last() > Some(&(start + OUTAGE_SECONDS)))

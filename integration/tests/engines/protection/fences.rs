@@ -1,0 +1,96 @@
+//! However a keeper ends, a failover leaves one writer.
+
+use anyhow::{Result, ensure};
+use integration::client::Docker;
+use integration::cluster::Cluster;
+use integration::lab::{Host, Lab};
+use integration::protection::{KEEPER, TIMEOUT, keeper_pid, wait_for_copy};
+use integration::{agents, wait};
+
+use crate::protection::replicas::{keeps_writing, start_writer, times};
+
+/// An engine that hangs restarts no keeper, and its node is soon lost.
+pub(crate) fn crashed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = start_writer(lab, cluster, "auto")?;
+    let crash = |pid| old.shell(&format!("kill -KILL {pid}"));
+    let first = keeper_pid(old)?;
+    crash(first)?;
+    wait::until_true("the next keeper", TIMEOUT, || Ok(keeper_pid(old)? != first))?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    keeps_writing(old)?;
+
+    let second = keeper_pid(old)?;
+    old.hang()?;
+    crash(second)?;
+    old.cut()?;
+    has_one_writer(old, new)
+}
+
+/// A stopped keeper fences like a crashed one, but not when its node is removed.
+pub(crate) fn stopped_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = start_writer(lab, cluster, "auto")?;
+    let keeper = agents::only(old, KEEPER)?;
+    old.cut()?;
+    Docker::new(&old.unix())?.run(&["stop", &keeper])?.ok()?;
+    let resumed = wait::until("the new writer", TIMEOUT, || {
+        Ok(times(new)?.first().copied())
+    })?;
+    ensure!(times(old)?.last() < Some(&resumed), "two writers");
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    cluster
+        .flotilla(&format!("node rm --force {}", new.name()))?
+        .ok()?;
+    agents::wait_until_removed(new)?;
+    keeps_writing(new)?;
+    old.power_off()
+}
+
+/// An engine that shuts down stops its keeper too, which must not freeze a database that is still saving its data.
+pub(crate) fn shutdown(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let host = lab.host(0);
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let script = "trap \"sleep 4; touch /v/saved; exit\" TERM; while :; do sleep 0.1; done";
+    cluster.ok(&format!(
+        "run -d --stop-timeout 30 -v data:/v busybox sh -c '{script}'"
+    ))?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    host.stop_engine()?;
+    host.shell("ls /var/lib/docker/volumes/data/_data/saved")
+        .map(drop)
+}
+
+/// The engine kills all processes of the container at once.
+pub(crate) fn removed_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = start_writer(lab, cluster, "auto")?;
+    let watchdog = || old.shell(&format!("pgrep -P {} -f watchdog", keeper_pid(old)?));
+    let first = watchdog()?;
+    old.shell(&format!("kill -KILL {first}"))?;
+    wait::until_true("the next watchdog", TIMEOUT, || Ok(watchdog()? != first))?;
+    let keeper = agents::only(old, KEEPER)?;
+    old.cut()?;
+    Docker::new(&old.unix())?
+        .run(&["rm", "-f", &keeper])?
+        .ok()?;
+    has_one_writer(old, new)
+}
+
+pub(crate) fn paused_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = start_writer(lab, cluster, "auto")?;
+    let keeper = agents::only(old, KEEPER)?;
+    old.cut()?;
+    Docker::new(&old.unix())?.run(&["pause", &keeper])?.ok()?;
+    has_one_writer(old, new)
+}
+
+/// Waits for the failover, fails if the former writer has written since, and powers its host off.
+fn has_one_writer(old: &Host, new: &Host) -> Result<()> {
+    let resumed = wait::until("the new writer", TIMEOUT, || {
+        Ok(times(new)?.get(..10).map(|it| it[0]))
+    })?;
+    let last = old.shell("tail -n 1 /var/lib/docker/volumes/data/_data/times")?;
+    ensure!(
+        last.trim().parse::<f64>()? < resumed,
+        "two writers: {last} and {resumed}"
+    );
+    old.power_off()
+}
