@@ -142,35 +142,29 @@ impl Agent for Keeper {
 
     /// Exits, which releases the lock and the port. The engine restarts the container, and it then stays idle.
     fn retire(&mut self) {
-        self.leave(|_| true);
+        if let Some(context) = self.context.get() {
+            context.host.freezer.announce_exit();
+            leave(context, true);
+        }
         process::exit(0);
     }
 
-    /// The watchdog fences the writers, unless their engine is shutting down and stops them too. It closes its socket first.
+    /// Waits for writers that their engine may be stopping too. The watchdog fences any others.
     fn terminate(&mut self) {
-        self.leave(|context| {
-            let leases = context.fence.leases();
-            (leases.expiries(&context.configuration(), clock::monotonic())).is_empty()
-                || !context.host.engine.responds()
-        });
+        if let Some(context) = self.context.get() {
+            fence::wait_for_termination(context);
+            // The watchdog would not know a container that starts now, so that is left to the next keeper.
+            leave(context, context.fence.leases().holders().is_empty());
+        }
     }
 }
 
-impl Keeper {
-    /// Resumes the writers that a copy holds, before the process exits.
-    fn leave(&self, needs_no_fence: impl Fn(&Context) -> bool) {
-        if let Some(context) = self.context.get() {
-            let is_unfenced = needs_no_fence(context);
-            if is_unfenced {
-                context.host.freezer.announce_exit();
-            }
-            // No container is frozen again while this guard exists.
-            std::mem::forget(context.host.freezer.end_pauses());
-            // The watchdog would not know a container that starts now, so that is left to the next keeper.
-            if is_unfenced {
-                context.with_situation(|it| context.host.stops.abandon(it));
-            }
-        }
+/// Resumes the writers that a copy holds, before the process exits.
+fn leave(context: &Context, may_start: bool) {
+    // No container is frozen again while this guard exists.
+    std::mem::forget(context.host.freezer.end_pauses());
+    if may_start {
+        context.with_situation(|it| context.host.stops.abandon(it));
     }
 }
 

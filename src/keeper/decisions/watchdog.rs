@@ -28,7 +28,7 @@ pub struct Heartbeat {
     pub pauses: BTreeMap<PathBuf, Duration>,
     /// When the lease of each volume expires, unless it has.
     pub leases: BTreeMap<String, Duration>,
-    /// The keeper exits, and has a successor, or its writers are being stopped too.
+    /// The keeper exits, and has a successor, or its node has left the cluster.
     pub is_leaving: bool,
 }
 
@@ -49,6 +49,12 @@ pub struct Actions {
     pub fence: Vec<String>,
     /// Kill the keeper.
     pub kill: bool,
+}
+
+/// Returns true if a keeper that got `SIGTERM` must keep renewing and enforcing its leases. Its exit would freeze their
+/// writers. An engine that does not respond may be shutting down, and a writer may then be saving its data.
+pub const fn must_stay(has_writers: bool, engine_responds: bool) -> bool {
+    has_writers && !engine_responds
 }
 
 impl Watchdog {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use flotilla_keeper_decisions::leases::{self, Duty, Epochs, Holders, Leases, duty};
+use flotilla_keeper_decisions::watchdog::must_stay;
 use flotilla_switch_protocol::keeper::Configuration;
 use flotilla_switch_protocol::lease::{RENEWAL_INTERVAL, SILENCE};
 use parking_lot::Mutex;
@@ -82,37 +83,37 @@ impl Fence {
 
 /// Freezes and thaws writers, for ever.
 pub(crate) fn enforce(context: &Context) {
-    let (fence, freezer) = (&context.fence, &context.host.freezer);
+    let freezer = &context.host.freezer;
     loop {
-        let (configuration, now) = (context.configuration(), clock::monotonic());
-        let leases = fence.leases();
-        let expired = leases.expired(&configuration, now);
-        let mut result = Ok(());
-        for volume in &expired {
-            // Freezing a container that the engine is just starting again would hang that start.
-            for writer in fence
-                .writers_of(volume)
-                .into_iter()
-                .filter(freezer::is_alive)
-            {
-                result = result.and(freezer.freeze(&Reason::Fence(volume.clone()), &[writer]));
-            }
-        }
-        context.report(Subject::Fencing, result);
+        let expired = freeze_expired(context);
         for volume in &freezer.fenced() - &expired {
             freezer.thaw(&Reason::Fence(volume));
         }
         freezer.retry_thaws();
-        send_heartbeat(context, &configuration, now);
         thread::sleep(CHECK_INTERVAL);
     }
 }
 
-/// Tells the watchdog about the leases that had not expired at `checked`. The writers of the others must be frozen.
-fn send_heartbeat(context: &Context, configuration: &Configuration, checked: Duration) {
+/// Freezes the writers of the expired leases, and tells the watchdog about the others. Returns the expired ones.
+fn freeze_expired(context: &Context) -> BTreeSet<String> {
+    let (fence, freezer) = (&context.fence, &context.host.freezer);
+    let (configuration, now) = (context.configuration(), clock::monotonic());
+    let (expired, mut result) = (fence.leases().expired(&configuration, now), Ok(()));
+    for volume in &expired {
+        // Freezing a container that the engine is just starting again would hang that start.
+        for writer in fence
+            .writers_of(volume)
+            .into_iter()
+            .filter(freezer::is_alive)
+        {
+            result = result.and(freezer.freeze(&Reason::Fence(volume.clone()), &[writer]));
+        }
+    }
+    context.report(Subject::Fencing, result);
     // The lock keeps an older heartbeat from following a newer one.
-    let leases = context.fence.leases.lock();
-    (context.host.freezer).send_heartbeat(leases.expiries(configuration, checked));
+    let leases = fence.leases.lock();
+    freezer.send_heartbeat(leases.expiries(&configuration, now));
+    expired
 }
 
 /// Keeps track of the writers, kills those of superseded volumes, and forgets obsolete leases, for ever.
@@ -151,6 +152,27 @@ fn refresh(context: &Context, volume: &str) -> Result<()> {
             freezer::stop_all(&it.cgroup);
             context.host.engine.kill(&it.id)
         }),
+    }
+}
+
+/// Waits until the keeper may exit after `SIGTERM`, and tells the watchdog whom to freeze then.
+pub(crate) fn wait_for_termination(context: &Context) {
+    let fence = &context.fence;
+    loop {
+        let responds = context.host.engine.responds();
+        let volumes = fence.leases().epochs().into_keys();
+        let has_writers = Vec::from_iter(volumes.map(|volume| {
+            if responds {
+                // A container may have started a moment ago. After an error, the last known writers are used.
+                let _ = find_writers(context, &volume);
+            }
+            fence.writers_of(&volume).iter().any(freezer::is_alive)
+        }));
+        if !must_stay(has_writers.contains(&true), responds) {
+            freeze_expired(context);
+            return;
+        }
+        thread::sleep(CHECK_INTERVAL);
     }
 }
 

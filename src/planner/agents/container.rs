@@ -26,6 +26,9 @@ const KEEPER_CAPABILITIES: &[&str] = &[
     "SYS_PTRACE",
 ];
 
+/// When its engine shuts down, a keeper renews its leases until their writers have stopped.
+const KEEPER_STOP_SECONDS: u32 = 3600;
+
 /// Returns the container's name, which keeps a repeated create from making a duplicate.
 pub fn name(cluster: &str, AgentId { kind, generation }: AgentId) -> String {
     format!("{SWITCH_NAME_PREFIX}{kind}-{cluster:.8}-{generation}")
@@ -94,6 +97,7 @@ pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: Age
         host["SecurityOpt"] = json!(["no-new-privileges", "label=disable", "apparmor=unconfined"]);
         // A report may contain the repository's key.
         host["LogConfig"] = json!({"Type": "none"});
+        body["StopTimeout"] = json!(KEEPER_STOP_SECONDS);
     }
     body
 }

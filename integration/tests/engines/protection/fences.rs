@@ -1,6 +1,6 @@
 //! However a keeper ends, a failover leaves one writer.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
@@ -45,18 +45,24 @@ pub(crate) fn stopped_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     old.power_off()
 }
 
-/// An engine that shuts down stops its keeper too, which must not freeze a database that is still saving its data.
+/// An engine that shuts down stops its keeper too. A database that is still saving its data must neither be frozen nor get a
+/// successor.
 pub(crate) fn shutdown(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let host = lab.host(0);
-    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
-    let script = "trap \"sleep 4; touch /v/saved; exit\" TERM; while :; do sleep 0.1; done";
+    let old = lab.host(0);
+    cluster.ok("volume create --label com.flotilla.replica=1s --label com.flotilla.failover=auto host1/data")?;
+    // It takes longer to stop than a lease lasts, and than an engine waits by default.
+    let write = "cut -d \" \" -f 1 /proc/uptime | tee -a /v/times";
+    let script = format!(
+        "w() {{ {write}; }}; trap \"sleep 16; w; touch /v/saved; exit\" TERM; while sleep 0.1; do w; done"
+    );
     cluster.ok(&format!(
-        "run -d --stop-timeout 30 -v data:/v busybox sh -c '{script}'"
+        "run -d --name writer --restart always --stop-timeout 30 -v data:/v busybox sh -c '{script}'"
     ))?;
-    wait_for_copy(&cluster.manager.unix(), "data")?;
-    host.stop_engine()?;
-    host.shell("ls /var/lib/docker/volumes/data/_data/saved")
-        .map(drop)
+    let standby = wait_for_copy(&cluster.manager.unix(), "data")?.standby;
+    let new = lab.host_named(&standby.context("no standby")?)?;
+    old.stop_engine()?;
+    old.shell("ls /var/lib/docker/volumes/data/_data/saved")?;
+    has_one_writer(old, new)
 }
 
 /// The engine kills all processes of the container at once.
