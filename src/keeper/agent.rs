@@ -169,6 +169,7 @@ fn leave(context: &Context, may_start: bool) {
 }
 
 fn run(context: &Arc<Context>) -> io::Result<()> {
+    fence::start(context);
     recovery::start(context)?;
     spawn(context, |it| fence::enforce(it))?;
     spawn(context, |it| fence::watch_writers(it))?;

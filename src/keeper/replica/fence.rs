@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -13,6 +14,7 @@ use flotilla_keeper_decisions::watchdog::must_stay;
 use flotilla_switch_protocol::keeper::Configuration;
 use flotilla_switch_protocol::lease::{RENEWAL_INTERVAL, SILENCE};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 
 use crate::context::{Context, Subject, spawn};
 use crate::error::{Error, Result};
@@ -25,6 +27,8 @@ use crate::link::{Link, Request};
 const EPOCHS: &str = "epochs.json";
 /// The boot and the leases, so that a restart of the keeper neither ends nor extends them.
 const RENEWALS: &str = "renewals.json";
+/// The boot and the writers, so that the next keeper can freeze them even if the engine does not respond.
+const WRITERS: &str = "writers.json";
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which the engine is asked for the writers, while no lease is at risk.
 const WRITERS_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +43,8 @@ pub(crate) struct Fence {
     saving: Mutex<()>,
     /// The last known writers of each volume that has a lease, or is to get one.
     writers: Mutex<Writers>,
+    /// They are saved with the renewals, so that finding them never waits for the disk.
+    are_writers_unsaved: AtomicBool,
     /// The standby nodes that have a thread.
     renewing: Mutex<BTreeSet<String>>,
 }
@@ -46,12 +52,10 @@ pub(crate) struct Fence {
 impl Fence {
     pub(crate) fn open(configuration: &Configuration) -> Self {
         let epochs = files::load(&own_file(EPOCHS)).map(Option::unwrap_or_default);
-        let saved: Option<(String, Holders)> = files::load(&own_file(RENEWALS)).ok().flatten();
-        let (_, saved) = saved
-            .filter(|(boot, _)| boot == clock::boot())
-            .unwrap_or_default();
+        let saved: Holders = of_this_boot(RENEWALS);
         Self {
             leases: Mutex::new(Leases::restore(epochs.ok(), &saved, configuration)),
+            writers: Mutex::new(of_this_boot(WRITERS)),
             ..Self::default()
         }
     }
@@ -76,9 +80,33 @@ impl Fence {
         Ok(files::save(&own_file(EPOCHS), &epochs)?)
     }
 
+    fn save_writers(&self) {
+        if self.are_writers_unsaved.swap(false, Ordering::SeqCst) {
+            let all = (clock::boot(), self.writers.lock().clone());
+            let has_failed = files::save_volatile(&own_file(WRITERS), &all).is_err();
+            (self.are_writers_unsaved).fetch_or(has_failed, Ordering::SeqCst);
+        }
+    }
+
     fn writers_of(&self, volume: &str) -> Vec<Writer> {
         self.writers.lock().get(volume).cloned().unwrap_or_default()
     }
+}
+
+/// Reads a file of an earlier keeper. It counts as empty after a reboot.
+fn of_this_boot<T: Default + DeserializeOwned>(file: &str) -> T {
+    let saved: Option<(String, T)> = files::load(&own_file(file)).ok().flatten();
+    let saved = saved.filter(|(boot, _)| boot == clock::boot());
+    saved.unwrap_or_default().1
+}
+
+/// Tells the watchdog what an earlier keeper knew. That must precede any thaw.
+pub(crate) fn start(context: &Context) {
+    for (volume, writers) in &*context.fence.writers.lock() {
+        context.host.freezer.announce_writers(volume, writers);
+    }
+    let (leases, configuration) = (context.fence.leases(), context.configuration());
+    (context.host.freezer).add_leases(leases.expiries(&configuration, clock::monotonic()));
 }
 
 /// Freezes and thaws writers, for ever.
@@ -187,6 +215,7 @@ fn find_writers(context: &Context, volume: &str) -> Result<Vec<Writer>> {
     let mut known = fence.writers.lock();
     if known.insert(volume.to_owned(), found.clone()).as_ref() != Some(&found) {
         context.host.freezer.announce_writers(volume, &found);
+        fence.are_writers_unsaved.store(true, Ordering::SeqCst);
     }
     drop(known);
     fence.leases.lock().set_obstacle(volume, None);
@@ -237,6 +266,7 @@ fn renew_with(context: &Context, node: &str) {
             // Without it, a restarted keeper freezes the writers until its first renewal.
             let leases = fence.leases();
             let _ = files::save_volatile(&own_file(RENEWALS), &(clock::boot(), leases.holders()));
+            fence.save_writers();
         }
         thread::sleep(RENEWAL_INTERVAL.saturating_sub(clock::since(sent)));
     }
