@@ -24,6 +24,7 @@ use crate::RequestMetrics;
 use crate::attach_stream::IdleStreams;
 use crate::client::Client;
 use crate::connector::Budget;
+use crate::contact::Contact;
 use crate::error::Error;
 use crate::event_log::EventLog;
 use crate::health::{PROBE_INTERVAL, probe_interval};
@@ -222,6 +223,15 @@ impl Fleet {
         endpoint: &'a Endpoint,
         name: &'a NodeName,
     ) -> BoxFuture<'a, Result<Facts, Error>> {
+        Box::pin(async move { Ok(self.connect(endpoint, name).await?.facts) })
+    }
+
+    /// Like [`Self::contact`], and keeps the connection.
+    pub fn connect<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        name: &'a NodeName,
+    ) -> BoxFuture<'a, Result<Contact, Error>> {
         Box::pin(async move {
             let timeout = contact_timeout(endpoint, *self.node_timeout.borrow());
             // The login times out first, so that the error names ssh if that is the cause.
@@ -240,6 +250,7 @@ impl Fleet {
                         ),
                     })
                 })
+                .map(|facts| Contact { facts, client })
                 .map_err(|error| with_timeout_advice(error, endpoint, timeout))
         })
     }

@@ -279,7 +279,11 @@ pub(super) async fn read_list(host: &Host, kind: ListKind) -> Result<(), Error> 
             host.info.networks.listed(own);
             host.set_networks(networks);
         }
-        ListKind::Volumes => host.set_volumes(Volumes::read(&body).map_err(invalid_response)?),
+        ListKind::Volumes => {
+            host.set_volumes(Volumes::read(&body).map_err(invalid_response)?);
+            // The list is valid either way. The next one retries.
+            let _ = Box::pin(crate::contact::reject_claims(host)).await;
+        }
     }
     Ok(())
 }

@@ -20,6 +20,9 @@ pub const SWITCH_IMAGE_PREFIX: &str = "flotilla-switch:";
 /// The value of [`labels::SWITCH`] on the short-lived container that measures a node's disks.
 pub const DISK_CHECK: &str = "disk-check";
 
+/// The prefix of the volumes with which a cluster asks whether another one manages an engine.
+const CLAIM_PREFIX: &str = "flotilla-claim-";
+
 /// The labels that change how a managed container is routed to, restarted or resolved. An empty value means unset.
 const RESERVED: [&str; 8] = [
     labels::FILES,
@@ -58,6 +61,17 @@ pub fn may_be_helper_event(event: &Event<'_>) -> bool {
         && event.attribute(labels::HELPER).is_some_and(is_id)
         && image.starts_with("sha256:")
         && HELPER_EVENTS.contains(&&*event.action)
+}
+
+/// Returns the name of the empty volume with which a cluster asks whether another one manages an engine.
+pub fn claim_name(cluster: &str) -> String {
+    format!("{CLAIM_PREFIX}{cluster}")
+}
+
+/// Returns true for the name of such a volume, of any cluster.
+pub fn is_claim(volume: &str) -> bool {
+    let cluster = volume.strip_prefix(CLAIM_PREFIX);
+    cluster.is_some_and(|it| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Request IDs have 32 characters, and task IDs 25.

@@ -31,6 +31,8 @@ pub struct Nodes {
     peer_queries: tokio::sync::Semaphore,
     /// Held while nodes are added, changed or removed.
     membership_lock: tokio::sync::Mutex<()>,
+    /// Held, by engine ID, while another cluster gets time to reject a claim.
+    claims: flotilla_runtime::KeyedLock<String>,
 }
 
 impl Nodes {
@@ -41,6 +43,7 @@ impl Nodes {
             missing_after_cold_boot: OnceLock::default(),
             peer_queries: tokio::sync::Semaphore::new(reachability::MAX_CONCURRENT_QUERIES),
             membership_lock: tokio::sync::Mutex::default(),
+            claims: Default::default(),
         })
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_engine::{Absence, Host, engine_mismatch_message};
+use flotilla_engine::{Absence, Contact, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
 use flotilla_model::{Endpoint, Key, NO_NODES, NetworkId, NodeId, NodeName};
 use flotilla_planner::protection::copies;
@@ -31,10 +32,29 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting manager waits for the first lists of its engines.
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the managers of another cluster get to show that an engine is theirs.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for an engine that has just begun to respond. They may have yet to reconnect.
+const LATE_CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a removal waits for the nodes to report on held volumes.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the node of a volume that is about to lose its standby.
 const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why an engine cannot join.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("cannot check whether another cluster manages it: {0}")]
+    Unchecked(flotilla_engine::Error),
+    #[error(
+        "another Flotilla cluster manages it. To join that cluster, start this manager with --join, --token and an empty \
+         data directory. To take the host over, run `flotilla node rm --force` for it in that cluster or stop that \
+         cluster's managers for good, and then run `flotilla node add {0}`"
+    )]
+    Managed(String),
+}
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
@@ -59,12 +79,22 @@ impl Nodes {
                 .sync_throttle
                 .take(Box::pin(connecting))
                 .await;
+            let contacted = match (contacted, contact.node) {
+                (Ok(Ok(engine)), None) => {
+                    // An engine that hangs must not delay the manager's start. It is tried again.
+                    let checking = self.unless_managed(member, engine, CLAIM_TIMEOUT);
+                    tokio::time::timeout(CLAIM_TIMEOUT + START_TIMEOUT, checking).await
+                }
+                (other, _) => {
+                    other.map(|it| it.map(|engine| engine.facts).map_err(Obstacle::Unreachable))
+                }
+            };
             (contact, contacted, address)
         });
         let contacts = futures_util::future::join_all(contacts).await;
         let addresses: Vec<_> = contacts.iter().filter_map(|(_, _, it)| *it).collect();
         for (contact, contacted, address) in contacts {
-            if let Ok(Err(reason)) = &contacted
+            if let Ok(Err(Obstacle::Unreachable(reason))) = &contacted
                 && contact.member.assumed
             {
                 let engine = contact.member.endpoint.shown();
@@ -78,10 +108,10 @@ impl Nodes {
             }
             // An engine that accepts a connection and does not respond may be starting.
             let silent = |_| {
-                Err(format!(
-                    "no response within {}ms",
-                    START_TIMEOUT.as_millis()
-                ))
+                let millis = START_TIMEOUT.as_millis();
+                Err(Obstacle::Unreachable(format!(
+                    "no response within {millis}ms"
+                )))
             };
             let contacted = contacted.unwrap_or_else(silent);
             // Derived at once, because the other nodes' networks drop a node without an address.
@@ -92,7 +122,10 @@ impl Nodes {
                 _ => address,
             };
             match contact.node {
-                Some(node) => self.resume(node, &contact.member, contacted, address),
+                Some(node) => {
+                    let contacted = contacted.map_err(|it| it.to_string());
+                    self.resume(node, &contact.member, contacted, address);
+                }
                 None => self.join(contact.member, contacted).await,
             }
         }
@@ -111,11 +144,10 @@ impl Nodes {
             if let Some(node) = self.core.cluster().node_at(&endpoint) {
                 return Err(Error::Conflict(format!("it is node {} already", node.name)));
             }
-            let facts = self
-                .core
-                .fleet
-                .contact(&member.endpoint, &admission::provisional_name(member))
-                .await?;
+            let name = admission::provisional_name(member);
+            let engine = self.core.fleet.connect(&member.endpoint, &name).await?;
+            let facts = self.unless_managed(member, engine, CLAIM_TIMEOUT).await;
+            let facts = facts.map_err(|obstacle| Error::Conflict(obstacle.to_string()))?;
             let joining = self.membership_lock.lock().await;
             let node = self.add_engine(&joining, member, facts, labels).await?;
             drop(joining);
@@ -368,8 +400,8 @@ impl Nodes {
     }
 
     /// Adds an engine of the configuration, now or as soon as it responds.
-    async fn join(self: &Arc<Self>, member: Member, contacted: Result<Facts, String>) {
-        if self.try_join(&member, contacted).await.is_ok() {
+    async fn join(self: &Arc<Self>, member: Member, contacted: Result<Facts, Obstacle>) {
+        if self.try_join(&member, contacted).await.is_break() {
             return;
         }
         let span = tracing::info_span!("join", engine = member.endpoint.shown());
@@ -378,46 +410,77 @@ impl Nodes {
     }
 
     async fn retry_registration(self: Arc<Self>, member: Member) {
+        // The first contact may only have been slow.
+        let mut patience = CLAIM_TIMEOUT;
         loop {
             tokio::time::sleep(CONNECT_INTERVAL).await;
-            let contacted = self.contact_engine(&member).await;
-            if self.try_join(&member, contacted).await.is_ok() {
+            let patience = std::mem::replace(&mut patience, LATE_CLAIM_TIMEOUT);
+            let contacted = match self.contact_engine(&member).await {
+                Ok(engine) => self.unless_managed(&member, engine, patience).await,
+                Err(reason) => Err(Obstacle::Unreachable(reason)),
+            };
+            if self.try_join(&member, contacted).await.is_break() {
                 return;
             }
         }
     }
 
-    /// Adds an engine of the configuration if it has responded. A failure is also recorded as its join error.
+    /// Adds an engine of the configuration if it has responded. A failure is recorded as its join error. Continues if
+    /// another attempt is due.
     async fn try_join(
         &self,
         member: &Member,
-        contacted: Result<Facts, String>,
-    ) -> Result<(), Error> {
+        contacted: Result<Facts, Obstacle>,
+    ) -> ControlFlow<()> {
         let joining = self.membership_lock.lock().await;
         let endpoint = member.endpoint.to_string();
         let cluster = self.core.cluster();
         // An operator may have added or removed it in the meantime.
         if cluster.node_at(&endpoint).is_some() || cluster.retired(&endpoint).is_some() {
             self.core.fleet.set_join_error(&member.endpoint, None);
-            return Ok(());
+            return ControlFlow::Break(());
         }
+        // A retry would take the engine as soon as its managers are away for a moment.
+        let is_final = matches!(contacted, Err(Obstacle::Managed(_)));
         let joined = match contacted {
             Ok(facts) => {
                 self.add_engine(&joining, member, facts, BTreeMap::new())
                     .await
             }
-            Err(reason) => Err(Error::Conflict(reason)),
+            Err(obstacle) => Err(Error::Conflict(obstacle.to_string())),
         };
         if let Err(error) = &joined {
             self.cannot_join(&member.endpoint, error.to_string());
         }
-        joined.map(drop)
+        match joined.is_ok() || is_final {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    }
+
+    /// Returns the facts of a new engine, unless another cluster manages it or that cannot be checked.
+    async fn unless_managed(
+        &self,
+        member: &Member,
+        engine: Contact,
+        patience: Duration,
+    ) -> Result<Facts, Obstacle> {
+        // Another check would remove this one's claim.
+        let _checking = self.claims.lock(engine.facts.engine_id.clone()).await;
+        match engine
+            .is_managed_by_another(self.core.settings.cluster, patience)
+            .await
+        {
+            Ok(false) => Ok(engine.facts),
+            Ok(true) => Err(Obstacle::Managed(member.endpoint.shown())),
+            Err(error) => Err(Obstacle::Unchecked(error)),
+        }
     }
 
     /// Contacts an engine for the first time. The error is a text for the operator.
-    pub(super) async fn contact_engine(&self, member: &Member) -> Result<Facts, String> {
+    pub(super) async fn contact_engine(&self, member: &Member) -> Result<Contact, String> {
         let name = admission::provisional_name(member);
-        let contact = self.core.fleet.contact(&member.endpoint, &name);
+        let contact = self.core.fleet.connect(&member.endpoint, &name);
         // The reader knows the endpoint. The provisional name would only confuse.
         contact.await.map_err(|error| match error {
             flotilla_engine::Error::Unreachable { source, .. } => source.to_string(),

@@ -198,6 +198,7 @@ impl Nodes {
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
         let contacted = contacted.unwrap_or_else(|_| Err("no response".to_owned()));
+        let contacted = contacted.map(|engine| engine.facts);
         self.core.fleet.remove(&node.id).await;
         self.resume(node.id, &member, contacted, address);
         self.core.fleet.set_join_error(&member.endpoint, None);

@@ -12,6 +12,7 @@ mod raw;
 mod size_limit_tests;
 mod volumes;
 
+pub(crate) use raw::filter;
 use std::fmt::Display;
 
 use bollard::Docker;

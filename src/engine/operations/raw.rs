@@ -201,7 +201,7 @@ fn path(operation: Operation, name: Name<'_>) -> String {
     operation.target(&[&name.to_string()])
 }
 
-fn filter(key: &str, value: &str) -> String {
+pub(crate) fn filter(key: &str, value: &str) -> String {
     let mut filters = Filters::default();
     filters.add(key, value);
     parameter("filters", &filters.to_json())

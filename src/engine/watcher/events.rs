@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::internal_objects::{
-    SWITCH_IMAGE_PREFIX, is_disk_check_event, is_switch_event, may_be_helper_event,
+    SWITCH_IMAGE_PREFIX, is_claim, is_disk_check_event, is_switch_event, may_be_helper_event,
 };
 use api_compat::extensions::labels::{PLACEHOLDER_IMAGE, SERVICE_NAME, SWITCH};
 use api_compat::json::edit::Edit;
@@ -110,6 +110,7 @@ impl Watcher {
         let is_of_files = event.kind == "volume"
             && (task_files::task_of(&event.actor).is_some()
                 || event.actor.starts_with(COPY_PREFIX)
+                || is_claim(&event.actor)
                 || is_keepers_volume(&event.actor));
         if is_of_files || self.is_of_switch(event) || self.is_of_hidden_image(event) {
             return;

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use api_compat::extensions::client_files::COPY_PREFIX;
+use api_compat::extensions::internal_objects::is_claim;
 use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::networks::list::is_builtin;
@@ -104,6 +105,8 @@ pub struct Volumes {
     pub copies: BTreeMap<String, (ClusterId, Origin)>,
     /// The engine has a keeper's own volume, which is hidden too.
     pub has_keepers: bool,
+    /// The claims of clusters that want to add the engine. They are hidden too.
+    pub claims: Vec<String>,
     /// False until the engine has sent its list.
     pub is_known: bool,
 }
@@ -136,6 +139,10 @@ impl Volumes {
             let item = View::parse(item.get().as_bytes()).ok();
             if item.is_some_and(|it| is_keepers(&it.text_of("Name"))) {
                 volumes.has_keepers = true;
+                return false;
+            }
+            if let Some(name) = item.map(|it| it.text_of("Name")).filter(|it| is_claim(it)) {
+                volumes.claims.push(name.into_owned());
                 return false;
             }
             if let Some((name, owner)) = item.and_then(copy_of) {

@@ -516,7 +516,11 @@ impl Host {
         let path = unversioned(&buffered.path);
         let is_event_stream = path == "/events";
         // Most requests are pings. They change nothing, so they need no task that outlives the connection.
-        let response = if path == "/_ping" {
+        // The same goes for the question whether a new engine has traces of a cluster.
+        let is_for_traces = path == "/images/json"
+            && buffered.query.contains("reference")
+            && buffered.query.contains("flotilla-switch");
+        let response = if path == "/_ping" || is_for_traces {
             self.while_hung().await;
             self.is_current_run(run)
                 .then(|| self.engine.answer(&buffered))

@@ -216,9 +216,11 @@ fn limits(lab: &Lab) -> Result<()> {
 
 fn names_with_node(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
-    let noded = Cluster::of(&lab.endpoints(), &["--names=node"])?;
     cluster.ok("run -d --name=web busybox sleep 600")?;
     let node = cluster.node_of("web")?;
+    cluster.assert_output("ps --format {{.Names}}", "web")?;
+    drop(cluster);
+    let noded = Cluster::of(&lab.endpoints(), &["--names=node"])?;
     // The CLI shows a name with a slash only with `--no-trunc`.
     let both = format!("{node}/web,web");
     noded.wait_for_output(
@@ -239,8 +241,7 @@ fn names_with_node(lab: &Lab) -> Result<()> {
         let line = format!("ps --no-trunc --filter name={filter} --format {{{{.Names}}}}");
         noded.assert_output(&line, &both)?;
     }
-    noded.assert_output(&format!("exec {node}/web echo hi"), "hi")?;
-    cluster.assert_output("ps --format {{.Names}}", "web")
+    noded.assert_output(&format!("exec {node}/web echo hi"), "hi")
 }
 
 fn misnamed(lab: &Lab) -> Result<()> {

@@ -7,6 +7,7 @@ mod moves;
 mod prunes;
 mod releases;
 mod routes;
+mod second_cluster;
 mod two_tiers;
 
 use std::time::Duration;
@@ -55,6 +56,10 @@ pub(crate) fn suite() -> Suite {
         case(
             "ignored_volume_options_get_a_warning",
             causes::volume_options,
+        ),
+        case(
+            "a_second_cluster_gets_no_managed_host",
+            second_cluster::refused,
         ),
     ];
     let host = || HostSpec::default().flag("--live-restore=true");
