@@ -330,6 +330,7 @@ impl Fleet {
             declared_off: AtomicBool::new(false),
             commands,
             probe_now: Notify::new(),
+            client_reads: Throttle::for_reads(Arc::clone(&self.runtime_lag)),
             metrics: self.metrics.clone(),
             inventory: Arc::clone(&self.inventory),
             shared_reads: Arc::clone(&self.shared_reads),

@@ -32,6 +32,10 @@ use crate::error::Error;
 use crate::shared_inventory::SharedInventory;
 use crate::shared_reads::{SharedRead, SharedReads};
 use crate::size_retry::call_with_size_retry;
+use crate::throttle::Throttle;
+
+/// How long a client's read waits for its turn before it is rejected.
+const READ_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long after a node was added requests still wait for its initial sync.
 const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -127,6 +131,7 @@ pub struct Host {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) probe_now: tokio::sync::Notify,
     pub(super) metrics: RequestMetrics,
+    pub(super) client_reads: Throttle,
     pub(super) inventory: Arc<SharedInventory>,
     pub(super) shared_reads: Arc<SharedReads>,
 }
@@ -453,6 +458,48 @@ impl Host {
         };
         let reply = call_with_size_retry(call, |call| self.client.call(call));
         Box::pin(self.measured(kind, Box::pin(reply)))
+    }
+
+    /// Like [`Self::call`], on behalf of a client. Reads take turns, so that any number of them leaves the engine time for
+    /// probes and for the manager's own requests.
+    pub async fn call_for_client(&self, call: EngineCall) -> Result<EngineReply, Error> {
+        let (method, reply) = (call.method.clone(), self.call(call));
+        self.in_turn(&method, reply).await
+    }
+
+    /// Like [`Self::call_for_client`], with a timeout that begins when it is the request's turn.
+    pub async fn call_for_client_within(
+        &self,
+        timeout: Duration,
+        call: EngineCall,
+    ) -> Result<EngineReply, Error> {
+        let method = call.method.clone();
+        let reply = async { self.within(timeout, self.call(call)).await };
+        self.in_turn(&method, Box::pin(reply)).await
+    }
+
+    async fn in_turn(
+        &self,
+        method: &http::Method,
+        reply: BoxFuture<'_, Result<EngineReply, Error>>,
+    ) -> Result<EngineReply, Error> {
+        if !method.is_safe() {
+            return reply.await;
+        }
+        let reply = self
+            .client_reads
+            .take_within(READ_QUEUE_TIMEOUT, reply)
+            .await;
+        reply.unwrap_or_else(|| {
+            Err(Error::Refused {
+                node: self.info.name.clone(),
+                status: http::StatusCode::SERVICE_UNAVAILABLE,
+                message: format!(
+                    "node {} has too many requests: try again later",
+                    self.info.name
+                ),
+            })
+        })
     }
 
     /// Like [`Self::unless_down`], and records the duration if the engine responds.

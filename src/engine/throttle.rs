@@ -1,41 +1,77 @@
-//! Throttles the thundering herd when a manager starts or its network recovers.
+//! Throttles a thundering herd: the syncs when a manager starts or its network recovers, or clients' reads of one engine.
 //!
-//! If all engines were synced at once, each sync would be slowed by the others, hold its memory and time out.
+//! If all ran at once, each would be slowed by the others, hold its memory and time out, and so would the health probes.
 //!
-//! **Invariant**: a slow or unresponsive engine holds a permit for at most one time slice.
+//! **Invariant**: slow or hanging work holds a permit for at most one time slice.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::runtime_lag::RuntimeLag;
 
-/// The number of permits.
+/// The number of permits of each throttle.
 const MAX_CONCURRENT: usize = 32;
-/// The time after which work releases its permit and continues without it. It grows with the lag, so that a busy
-/// manager does not start work faster than it finishes it.
-const TIME_SLICE: Duration = Duration::from_millis(250);
+/// The time slice of a sync.
+const SYNC_SLICE: Duration = Duration::from_millis(250);
+/// The time slice of a client's read. Reads of one stuck container must not hold up those of the others for long.
+const READ_SLICE: Duration = Duration::from_secs(2);
 
-/// A FIFO concurrency limit shared by all engines.
+/// A FIFO concurrency limit.
 #[derive(Debug)]
 pub struct Throttle {
     permits: Semaphore,
+    /// The time after which work releases its permit and continues without it. It grows with the lag, so that a busy
+    /// manager does not start work faster than it finishes it.
+    slice: Duration,
     lag: Arc<RuntimeLag>,
 }
 
 impl Throttle {
+    /// Creates the throttle for the syncs of all engines.
     pub(crate) fn new(lag: Arc<RuntimeLag>) -> Self {
-        let permits = Semaphore::new(MAX_CONCURRENT);
-        Self { permits, lag }
+        Self {
+            permits: Semaphore::new(MAX_CONCURRENT),
+            slice: SYNC_SLICE,
+            lag,
+        }
+    }
+
+    /// Creates the throttle for clients' reads of one engine.
+    pub(crate) fn for_reads(lag: Arc<RuntimeLag>) -> Self {
+        Self {
+            slice: READ_SLICE,
+            ..Self::new(lag)
+        }
     }
 
     /// Runs `work` once a permit is free. Put timeouts inside `work`, so that they exclude the queueing time.
     pub async fn take<T>(&self, work: impl Future<Output = T>) -> T {
         // The semaphore is never closed.
-        let permit = self.permits.acquire().await;
-        tokio::pin!(work);
-        if let Some(done) = self.lag.timeout(TIME_SLICE, &mut work).await {
+        let permit = self.permits.acquire().await.ok();
+        self.run(permit, pin!(work)).await
+    }
+
+    /// Like [`Self::take`]. Returns `None` if no permit is free within `patience`.
+    pub(crate) async fn take_within<F: Future + Unpin>(
+        &self,
+        patience: Duration,
+        work: F,
+    ) -> Option<F::Output> {
+        let permit = tokio::time::timeout(patience, self.permits.acquire())
+            .await
+            .ok()?;
+        Some(self.run(permit.ok(), work).await)
+    }
+
+    async fn run<F: Future + Unpin>(
+        &self,
+        permit: Option<SemaphorePermit<'_>>,
+        mut work: F,
+    ) -> F::Output {
+        if let Some(done) = self.lag.timeout(self.slice, &mut work).await {
             return done;
         }
         drop(permit);
@@ -79,6 +115,19 @@ mod tests {
             last_begins(Duration::from_secs(60), Duration::ZERO).await,
             750
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_that_wait_too_long_are_shed() {
+        let throttle = Throttle::for_reads(Arc::default());
+        let read = |_| {
+            throttle.take_within(
+                Duration::from_millis(2500),
+                Box::pin(async { sleep(Duration::from_secs(1)).await }),
+            )
+        };
+        let served = join_all((0..1000).map(read)).await.into_iter().flatten();
+        assert_eq!(served.count(), 3 * MAX_CONCURRENT);
     }
 
     #[tokio::test(start_paused = true)]

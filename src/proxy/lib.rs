@@ -100,6 +100,7 @@ pub struct Proxy {
     dashboard: dashboard::Shared,
     open: Open,
     admitted: server::tls::Admitted,
+    turns: server::turns::Turns,
 }
 
 impl Proxy {
@@ -121,6 +122,7 @@ impl Proxy {
             versions: docker::system::Advertised::default(),
             dashboard: dashboard::Shared::default(),
             open: Open::default(),
+            turns: server::turns::Turns::default(),
             admitted: server::tls::Admitted::default(),
         }
     }

@@ -225,8 +225,8 @@ fn runtime() -> Result<Runtime> {
         .context("no runtime")
 }
 
-/// Each manager keeps three connections to each engine, and the usual limit is 1,024 open files.
-fn allow_descriptors() -> Result<()> {
+/// Raises the limit of open files, usually 1,024. Each manager keeps three connections to each engine.
+pub fn allow_descriptors() -> Result<()> {
     let mut limits = getrlimit(Resource::Nofile);
     limits.current = limits.maximum;
     setrlimit(Resource::Nofile, limits).context("the limit of open files cannot be raised")

@@ -99,7 +99,7 @@ async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let call = EngineCall::post(target, Some(body))
         .at(exchange.version)
         .with_content_type(content_type);
-    let response = host.call(call).await.map_err(from_engine)?;
+    let response = host.call_for_client(call).await.map_err(from_engine)?;
     if response.status == StatusCode::CREATED
         && let Ok(created) = serde_json::from_slice::<Created>(&response.body)
     {
@@ -133,7 +133,7 @@ pub(crate) async fn host(proxy: &Proxy, id: &str) -> Result<Arc<Host>, ApiError>
         .map(|host| {
             let call = EngineCall::get(target.clone());
             async move {
-                let response = host.within(LOOKUP_TIMEOUT, host.call(call)).await;
+                let response = host.call_for_client_within(LOOKUP_TIMEOUT, call).await;
                 response.map(|reply| reply.status.is_success().then_some(host))
             }
         })

@@ -61,7 +61,7 @@ pub(crate) async fn respond_to_manager(
         path if path.starts_with(GRAPHS_PATH) => Box::pin(read_frame(proxy, path)).await,
         audit::PEER_PATH => Box::pin(audit::read_for_peer(proxy, request.body_mut())).await,
         _ => match take_caller(request.headers(), &mut peer) {
-            Ok(()) => Ok(proxy.respond_to_client(request, peer).await),
+            Ok(()) => Ok(proxy.respond_in_turn(request, peer).await),
             Err(error) => Err(error),
         },
     };

@@ -42,17 +42,7 @@ pub(crate) async fn send(hosts: Vec<Arc<Host>>, call: &EngineCall, timeout: Dura
     let requests = hosts.into_iter().map(|host| {
         let call = call.clone();
         async move {
-            let response = tokio::time::timeout(timeout, host.call(call))
-                .await
-                .unwrap_or_else(|_| {
-                    Err(Error::Unreachable {
-                        node: host.info.name.clone(),
-                        source: std::io::Error::new(
-                            std::io::ErrorKind::TimedOut,
-                            format!("no response within {}s", timeout.as_secs()),
-                        ),
-                    })
-                });
+            let response = host.call_for_client_within(timeout, call).await;
             Part { host, response }
         }
     });

@@ -1,6 +1,7 @@
 //! Checks each request and dispatches it to its handler.
 
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
@@ -52,7 +53,22 @@ impl Proxy {
         if peer.is_manager() {
             return peer_api::respond_to_manager(self, request, peer).await;
         }
-        self.respond_to_client(request, peer).await
+        self.respond_in_turn(request, peer).await
+    }
+
+    /// Queues a client's request, which another manager may have forwarded, and then handles it.
+    pub(crate) async fn respond_in_turn(
+        self: &Arc<Self>,
+        request: Request<flotilla_transport::Body>,
+        peer: Peer,
+    ) -> Reply {
+        if let Err(error) = self.turns.wait().await {
+            let mut reply = reply::error(&error);
+            self.identity().put(reply.headers_mut());
+            return reply;
+        }
+        let responding = pin!(self.respond_to_client(request, peer));
+        self.turns.count(responding).await
     }
 
     pub(crate) async fn respond_to_client(

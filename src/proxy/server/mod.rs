@@ -16,3 +16,4 @@ pub(crate) mod read_ahead;
 pub(crate) mod repoll;
 pub(crate) mod scoped_sockets;
 pub(crate) mod tls;
+pub(crate) mod turns;

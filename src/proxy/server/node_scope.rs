@@ -105,7 +105,7 @@ pub(crate) fn is_swarm_path(path: &str) -> bool {
 /// Returns the engine's response, changed to what it would be on a swarm manager.
 async fn amended(proxy: &Proxy, host: &Arc<Host>, target: String, exchange: Exchange) -> Outcome {
     let call = EngineCall::get(target).at(exchange.version);
-    let engines = host.call(call).await.map_err(from_engine)?;
+    let engines = host.call_for_client(call).await.map_err(from_engine)?;
     if !engines.status.is_success() {
         return Ok(reply::pass_through(engines));
     }

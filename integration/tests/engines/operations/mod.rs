@@ -3,6 +3,7 @@
 mod addresses;
 mod causes;
 mod clocks;
+mod load;
 mod moves;
 mod prunes;
 mod releases;
@@ -61,6 +62,7 @@ pub(crate) fn suite() -> Suite {
             "a_second_cluster_gets_no_managed_host",
             second_cluster::refused,
         ),
+        case("a_burst_of_inspects_starves_nothing", load::inspects),
     ];
     let host = || HostSpec::default().flag("--live-restore=true");
     Suite::new(

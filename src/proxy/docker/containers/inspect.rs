@@ -28,12 +28,12 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let path = operation.target(&[&container.id.to_string()]);
         EngineCall::get(with_query(path, &query)).at(version)
     };
-    let mut response = host.call(call(&container)).await;
+    let mut response = host.call_for_client(call(&container)).await;
     let mut stale = response.as_ref().is_ok_and(|it| is_stale(&container, it));
     // The original of a move may have been removed or renamed since it was listed.
     if stale && let Some(replacement) = proxy.replacement(&container).await? {
         (host, container) = replacement;
-        response = host.call(call(&container)).await;
+        response = host.call_for_client(call(&container)).await;
         stale = response.as_ref().is_ok_and(|it| is_stale(&container, it));
     }
     let mut missing = Missing::default();

@@ -114,7 +114,7 @@ async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
             exchange.raw_query(),
         );
         let call = EngineCall::get(target).at(exchange.version);
-        match host.call(call).await {
+        match host.call_for_client(call).await {
             Ok(response) => break (found, host, response),
             // The node was lost meanwhile. Another one may have the image too.
             Err(_) if !host.is_up() && lost.insert(host.info.id) => {}

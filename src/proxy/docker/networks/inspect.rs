@@ -66,7 +66,7 @@ async fn inspect_managed(
     if let Some((node, id)) = proxy.manager.view(|view| locate(view, network)) {
         let path = exchange.route.operation.target(&[&id.to_string()]);
         let call = EngineCall::get(with_query(path, exchange.raw_query())).at(exchange.version);
-        let response = nodes::host(proxy, &node)?.call(call).await;
+        let response = nodes::host(proxy, &node)?.call_for_client(call).await;
         let response = response.map_err(from_engine)?;
         if response.status.is_success() {
             let view = View::parse(&response.body).map_err(parse_error)?;

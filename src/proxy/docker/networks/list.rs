@@ -24,7 +24,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let call = EngineCall::get(with_query("/networks".to_owned(), &query)).at(exchange.version);
     if let Some(host) = pass_through_host(proxy)
         && wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string())
-        && let Ok(response) = host.call(call.clone()).await
+        && let Ok(response) = host.call_for_client(call.clone()).await
     {
         return Ok(reply::pass_through(response));
     }

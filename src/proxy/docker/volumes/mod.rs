@@ -90,7 +90,7 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         && !superseded::has_superseded_volumes(&cluster)
         && host.volumes().with_files.is_empty()
         && !host.volumes().has_keepers
-        && let Ok(response) = host.call(call.clone()).await
+        && let Ok(response) = host.call_for_client(call.clone()).await
     {
         return Ok(reply::pass_through(response));
     }
@@ -146,7 +146,7 @@ async fn show(proxy: &Proxy, reference: &str, version: ApiVersion) -> Outcome {
         let target = Operation::VolumeInspect.target(&[&found.name]);
         let call = EngineCall::get(target).at(version);
         let response = host
-            .call(call)
+            .call_for_client(call)
             .await
             .map_err(|error| on_lost_node(from_engine(error), &host, &found.name))?;
         // A volume that is only reserved for the node is created with its container.
