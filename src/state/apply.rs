@@ -14,6 +14,7 @@ use crate::{
 impl Cluster {
     /// Applies one command. A rejected command changes nothing but the time.
     pub fn apply(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
+        let previous = self.now;
         advance_time(self, envelope.at);
         let Envelope {
             caller,
@@ -34,6 +35,7 @@ impl Cluster {
                         settings,
                         feature_level,
                         at: self.now,
+                        monotonic_at: None,
                     });
                     Ok(Change::Initialised(cluster))
                 }
@@ -49,7 +51,8 @@ impl Cluster {
         match body {
             Command::InitCluster { cluster, .. } => Ok(Change::Initialised(cluster)),
             Command::RaiseFeatureLevel { level } => Ok(raise_feature_level(self, level)),
-            Command::SetTime { from, to } => Ok(crate::time::set(self, from, to)),
+            Command::SetTime { to, .. } if to == previous => Ok(Change::Time),
+            Command::SetTime { from, to } => Ok(crate::time::set(self, from.max(previous), to)),
             Command::SetPolicy(policy) => {
                 if let Some(initialisation) = &mut self.initialisation {
                     initialisation.settings.policy = policy;

@@ -207,6 +207,9 @@ struct Initialisation {
     /// The start of this log. Anything older is known from the engines only.
     #[serde(default)]
     at: Timestamp,
+    /// The [monotonic time](Cluster::monotonic_time) at that start, if it differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    monotonic_at: Option<Timestamp>,
 }
 
 impl Cluster {

@@ -213,7 +213,8 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         }
         ProtectionStep::Installed(of) => own.installing = own.installing.filter(|it| *it != of),
         ProtectionStep::BackedUp(at) => {
-            own.backed_up = own.backed_up.max(Some(at));
+            // The clock may have been set back while the backup ran.
+            own.backed_up = own.backed_up.max(Some(at.min(cluster.now)));
             (own.has_moved, own.was_lost) = (false, false);
         }
         ProtectionStep::Verified => own.verified = Some(cluster.now),

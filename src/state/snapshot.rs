@@ -149,6 +149,8 @@ impl Cluster {
     pub fn begin_log_at(&mut self, at: Timestamp) {
         if let Some(initialisation) = &mut self.initialisation {
             initialisation.at = at;
+            let monotonic = self.now.max(at).checked_add(self.rewound);
+            initialisation.monotonic_at = monotonic.ok().filter(|it| *it != at);
         }
     }
 

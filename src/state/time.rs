@@ -21,9 +21,9 @@ impl Cluster {
     }
 }
 
-/// Declares that the time that was `from` is now called `to`.
+/// Declares that the time that was `from` is now called `to`. No earlier command may be later than `from`.
 pub(super) fn set(cluster: &mut Cluster, from: Timestamp, to: Timestamp) -> Change {
-    let by = to.duration_since(cluster.now.max(from));
+    let by = to.duration_since(from);
     cluster.rewound = (cluster.rewound - by).max(SignedDuration::ZERO);
     cluster.now = to;
     shift_delays(cluster, by);
@@ -91,6 +91,10 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
     edit_all(&mut cluster.watched_volumes, |it| shift(&mut it.abandoned));
     edit_all(&mut cluster.removed_services, shift);
     edit_all(&mut cluster.removed_files, shift);
+    // One prune marks data, and the next one deletes it.
+    if let Some(repository) = cluster.repository.as_mut().map(Arc::make_mut) {
+        repository.pruned.iter_mut().for_each(shift);
+    }
 }
 
 /// Scheduled jobs and backups follow the calendar. They continue from `now` if their last run seems to be in the future.
@@ -138,7 +142,12 @@ fn keep_order(cluster: &mut Cluster, now: Timestamp) {
             ..Network::clone(network)
         });
     }
-    for volume in before.volumes.values().filter(|it| it.created > now) {
+    // Snapshots identify their volume by this time.
+    let without_backups = before
+        .volumes
+        .values()
+        .filter(|it| it.protection.backed_up.is_none());
+    for volume in without_backups.filter(|it| it.created > now) {
         cluster.put_volume(Volume {
             created: now,
             ..Volume::clone(volume)
@@ -146,6 +155,9 @@ fn keep_order(cluster: &mut Cluster, now: Timestamp) {
     }
     let limit = |time: &mut Timestamp| *time = now.min(*time);
     edit_all(&mut cluster.removed_networks, limit);
+    Arc::make_mut(&mut cluster.key_rotations)
+        .iter_mut()
+        .for_each(|it| limit(&mut it.at));
     edit_all(&mut cluster.watched_volumes, |it| limit(&mut it.reserved));
     edit_all(&mut cluster.uploads, |it| limit(&mut Arc::make_mut(it).at));
     edit_all(&mut cluster.tags, |it| limit(&mut Arc::make_mut(it).at));

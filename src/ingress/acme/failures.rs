@@ -73,7 +73,9 @@ impl Failure {
 
     /// Returns true if it is too early for another order.
     pub(super) fn blocks(&self, now: Timestamp) -> bool {
-        now < self.retry_at
+        // A time beyond the backoff comes from a clock that was ahead. It is stored in whole seconds.
+        let left = Duration::try_from(self.retry_at.duration_since(now)).unwrap_or_default();
+        !left.is_zero() && left <= backoff(self.attempts) + Duration::from_secs(1)
     }
 
     /// Commits the failure in place of the previous one.
@@ -174,6 +176,7 @@ mod tests {
             times.push(now.as_second());
             let failure = Failure::after(stored.as_ref(), "a.test", "", "no\nroute", now);
             assert!(failure.blocks(now) && !failure.blocks(failure.retry_at));
+            assert!(!failure.blocks(now - Duration::from_hours(2)));
             assert_eq!(failure.error, "no route");
             now = failure.retry_at;
             stored = Failure::of_labels(&failure.labels());

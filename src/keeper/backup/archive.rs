@@ -250,7 +250,7 @@ fn save_volume(
     let later = earlier.last().filter(|it| it.time > saved.time);
     snapshot.warnings.extend(later.map(|it| {
         format!(
-            "the earlier snapshot {:.8} has a later time, so a restore would choose it, and no snapshot expires: check \
+            "the earlier snapshot {:.8} has a later time, so a restore needs an ID, and no snapshot expires: check \
              the clocks of the nodes",
             it.id.to_hex().as_str()
         )
@@ -280,7 +280,7 @@ pub(super) fn save_state(
         io::copy(&mut File::open(part)?, &mut whole)?;
     }
     integrity::inspect(access, &[])?;
-    access.step(|repository| {
+    let time = access.step(|repository| {
         // `restic restore latest` must find it, even if an earlier node's clock was ahead.
         let last = repository.own_snapshots(STATE_PATH, None)?.pop();
         let last = last.and_then(|it| Duration::try_from(it.time.timestamp().as_duration()).ok());
@@ -288,9 +288,11 @@ pub(super) fn save_state(
         let snapshot = draft(&repository, time)?;
         let repository = repository.map(|it| it.to_indexed_ids())?;
         save(&repository, scratch, STATE_PATH, snapshot, true)?;
-        repository.publish_snapshot()
+        repository.publish_snapshot().map(|()| time)
     })?;
-    match integrity::is_marked(access)? {
+    // Snapshots that are dated ahead all fall into the same hour, of which the retention would keep only a few.
+    let is_ahead = time > clock::wall() + Duration::from_hours(1);
+    match is_ahead || integrity::is_marked(access)? {
         false => access.step(|it| it.forget(STATE_PATH, None, retention)),
         true => Ok(()),
     }

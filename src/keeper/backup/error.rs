@@ -56,6 +56,10 @@ pub(super) enum Error {
     #[error("several volumes were backed up as {volume}, so name a snapshot: their latest ones are {}", latest.join(", "))]
     SeveralVolumes { volume: String, latest: Vec<String> },
     #[error(
+        "snapshot {latest} has the latest time, but {last} was saved after it: give the ID of the one to restore"
+    )]
+    UnclearOrder { latest: String, last: String },
+    #[error(
         "the latest snapshot, {latest}, lacks {omitted}, so name a snapshot: the latest one with all files is {whole}"
     )]
     Partial {

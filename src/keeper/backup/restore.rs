@@ -42,6 +42,7 @@ pub(super) fn restore(
     all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
     if wanted.is_none() {
         check_one_origin(volume, &all)?;
+        check_order(&all)?;
         check_latest_is_whole(&all)?;
     }
     let (volume_name, id) = (volume.to_owned(), wanted.map(str::to_owned));
@@ -97,6 +98,24 @@ fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> Result<()> {
     }
 }
 
+/// Fails if the snapshot with the latest time was not saved last. Either a clock was wrong, or an upload was overtaken.
+fn check_order(snapshots: &[SnapshotFile]) -> Result<()> {
+    match snapshots.last().zip(last_saved(snapshots)) {
+        Some((latest, last)) if latest.id != last.id => Err(Error::UnclearOrder {
+            latest: id_and_time(latest),
+            last: id_and_time(last),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the snapshot that was saved last, among those of the same volume as the one with the latest time.
+fn last_saved(snapshots: &[SnapshotFile]) -> Option<&SnapshotFile> {
+    let latest = origin(snapshots.last()?);
+    let same = snapshots.iter().filter(|it| origin(it) == latest);
+    same.max_by_key(|it| Description::of(it).sequence)
+}
+
 /// Fails if the latest snapshot lacks files. The operator must choose between it and an older one.
 fn check_latest_is_whole(snapshots: &[SnapshotFile]) -> Result<()> {
     let Some((latest, omitted)) = snapshots
@@ -123,8 +142,9 @@ fn id_and_time(snapshot: &SnapshotFile) -> String {
 /// Reads this cluster's latest snapshot of a volume. If it is damaged, the next backup uploads the data again.
 pub(super) fn verify(access: &Access<'_>, volume: &str) -> Result<()> {
     let latest = |repository: &Repository| {
-        let mut all = repository.snapshots(&path_of(volume))?.into_iter();
-        let latest = all.rfind(|it| it.hostname == repository.host_name);
+        let mut all = repository.snapshots(&path_of(volume))?;
+        all.retain(|it| it.hostname == repository.host_name);
+        let latest = last_saved(&all).cloned();
         latest.ok_or_else(|| damaged("the volume's snapshots are gone"))
     };
     let result =

@@ -471,6 +471,19 @@ fn a_clock_that_is_behind_does_not_expire_the_new_snapshot() {
     let ids = Vec::from_iter(setup.list().into_iter().map(|it| it.id));
     assert_eq!(ids, [&*new.id, &*old.id]);
     assert!(new.warnings.concat().contains(&old.id[..8]), "{new:?}");
+    let target = tempfile::tempdir().unwrap();
+    let latest = restore(
+        setup.open(usize::MAX),
+        "data",
+        None,
+        (target.path(), IdMap::default()),
+    );
+    assert!(
+        latest
+            .unwrap_err()
+            .to_string()
+            .contains("was saved after it")
+    );
     setup.back_up(0).unwrap_err();
     assert_eq!(setup.list().len(), 2);
 }

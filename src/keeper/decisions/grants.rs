@@ -114,7 +114,8 @@ impl Grants {
                 status.identity = Some(generation.identity);
                 status.is_verified = generation.health.verified.is_some();
                 status.damage = generation.health.damage;
-                status.age = Some(wall.saturating_sub(generation.taken));
+                // After a clock was set back, a copy from the future is of unknown age, and must not look fresh.
+                status.age = Some(wall.abs_diff(generation.taken));
             }
             if let Some(standby) = standbys.get(&volume) {
                 let grant = self.of(&volume, now);
@@ -212,6 +213,21 @@ mod tests {
     #[test]
     fn a_standby_without_its_records_confirms_no_fence() {
         assert!(!status(&mut Grants::default(), 1000).is_fenced);
+    }
+
+    #[test]
+    fn a_copy_does_not_look_fresh_after_the_clock_was_set_back() {
+        let generation = Generation {
+            pairing: PAIRING,
+            identity: String::new(),
+            digest: 0,
+            taken: at(7200),
+            health: Default::default(),
+            is_unapplied: false,
+        };
+        let copies = [("data".to_owned(), Some(generation))].into();
+        let status = Grants::default().status(&standby(None), copies, at(60), at(100));
+        assert_eq!(status["data"].age, Some(at(7100)));
     }
 
     #[test]

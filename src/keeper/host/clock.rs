@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, DynamicClockId, Timespec, clock_gettime, clock_gettime_dynamic};
 
+/// Both clocks, when this process first needed [`steady`].
+static STARTED: LazyLock<(Duration, Duration)> = LazyLock::new(|| (wall(), monotonic()));
+
 /// Returns the time since the boot, including suspension. All processes of one boot agree on it.
 pub(crate) fn monotonic() -> Duration {
     let since_boot = clock_gettime_dynamic(DynamicClockId::Boottime);
@@ -19,6 +22,21 @@ pub(crate) fn since(moment: Duration) -> Duration {
 /// Returns the time since 1970.
 pub(crate) fn wall() -> Duration {
     duration(clock_gettime(ClockId::Realtime))
+}
+
+/// Like [`wall`], but it ignores the jumps that the clock makes while this process runs.
+pub(crate) fn steady() -> Duration {
+    STARTED.0 + since(STARTED.1)
+}
+
+/// Converts a time that an earlier process has stored to [`steady`], in the way that makes it oldest. The clock may have been
+/// behind when this process started. Other times stay as they are.
+pub(crate) fn inherited(time: Duration) -> Duration {
+    let correction = wall().saturating_sub(steady());
+    match time <= STARTED.0 {
+        true => time.saturating_sub(correction),
+        false => time,
+    }
 }
 
 /// Identifies the current boot: the kernel's ID, and the start time of the first process for hosts that share a kernel.

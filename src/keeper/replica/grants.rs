@@ -27,7 +27,7 @@ impl Grantor {
             epochs.unwrap_or_default(),
             &times.unwrap_or_default(),
             clock::monotonic(),
-            clock::wall(),
+            clock::steady(),
         )))
     }
 
@@ -35,7 +35,7 @@ impl Grantor {
     pub(crate) fn keep_saving(&self) {
         loop {
             thread::sleep(SAVE_INTERVAL);
-            let times = self.0.lock().times(clock::monotonic(), clock::wall());
+            let times = self.0.lock().times(clock::monotonic(), clock::steady());
             if times.is_empty() || files::save(&own_file(TIMES), &times).is_err() {
                 // An outdated time would hide lost writes.
                 let _ = fs::remove_file(own_file(TIMES));
@@ -60,9 +60,12 @@ impl Grantor {
     pub(crate) fn status(
         &self,
         configuration: &Configuration,
-        copies: BTreeMap<String, Option<Generation>>,
+        mut copies: BTreeMap<String, Option<Generation>>,
     ) -> BTreeMap<String, CopyStatus> {
         let mut grants = self.0.lock();
-        grants.status(configuration, copies, clock::monotonic(), clock::wall())
+        for copy in copies.values_mut().flatten() {
+            copy.taken = clock::inherited(copy.taken);
+        }
+        grants.status(configuration, copies, clock::monotonic(), clock::steady())
     }
 }

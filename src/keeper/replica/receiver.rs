@@ -72,6 +72,6 @@ fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> Result<Tra
         transaction.receive(number, link)?;
     }
     let age: Duration = frame::read(link)?;
-    transaction.commit(clock::wall().saturating_sub(age))?;
+    transaction.commit(clock::steady().saturating_sub(age))?;
     Ok(transaction)
 }

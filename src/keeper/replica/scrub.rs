@@ -30,7 +30,7 @@ pub(crate) fn keep_scrubbing(context: &Context) {
         for volume in due_for_scrub(
             &context.configuration(),
             &store.generations(),
-            clock::wall(),
+            clock::steady(),
         ) {
             let is_wanted = || context.configuration().standbys.contains_key(&volume);
             // The copy's health has the reason.
@@ -64,7 +64,7 @@ pub(super) fn check_manifest(store: &Store, volume: &str) -> Result<()> {
 }
 
 fn compare(store: &Store, volume: &str, is_wanted: &dyn Fn() -> bool) -> Result<()> {
-    let (began, mut suspects) = (clock::wall(), None::<Faults>);
+    let (began, mut suspects) = (clock::steady(), None::<Faults>);
     let suspicions = store.hold(volume)?.generation.health.suspicions;
     for _ in 0..CONCURRENT_PASSES {
         let held = store.hold(volume)?;

@@ -93,7 +93,7 @@ impl Store {
         offers: &[Offer],
         sender: Option<TcpStream>,
     ) -> Result<Transaction<'_>> {
-        let offered = clock::wall();
+        let offered = clock::steady();
         let claim = self.claim(offers.iter().map(|it| &*it.volume))?;
         let mut parts = Vec::new();
         for offer in offers {

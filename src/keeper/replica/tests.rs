@@ -194,7 +194,7 @@ fn a_slow_transfer_does_not_make_a_copy_seem_newer() {
     let standby = fixture.directory.path().join("standby");
     let (store, bytes) = (open(&standby), changes(&mut fixture, &standby));
     let mut transaction = store.begin(&offer("first"), None).unwrap();
-    let offered = clock::wall();
+    let offered = clock::steady();
     transaction.receive(0, &mut &bytes[..]).unwrap();
     // The age has been on its way for a minute.
     transaction

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
 use flotilla_model::ManagerId;
-use flotilla_planner::graphs::{FrameId, MAX_SERIES, Period, Points, RECORD_BYTES, Series};
+use flotilla_planner::graphs::{
+    FrameId, MAX_LEAD_SECONDS, MAX_SERIES, Period, Points, RECORD_BYTES, Series,
+};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_state::MONITORING;
@@ -83,11 +85,12 @@ impl Graphs {
             if self.manager.cluster().feature_level() < MONITORING {
                 continue;
             }
+            let now = clock::now().as_second();
+            self.with_store(move |store| store.make_room(now)).await;
             for manager in self.manager.core.other_managers() {
                 self.copy_from(manager).await;
             }
             if self.manager.core.monitoring_term().is_some() {
-                let now = clock::now().as_second();
                 self.with_store(move |store| store.add_averages(now)).await;
             }
         }
@@ -99,7 +102,7 @@ impl Graphs {
         let names = std::str::from_utf8(&names).ok()?.lines();
         // Newest first, so that none is copied only to be dropped.
         for id in names.rev().filter_map(FrameId::parse) {
-            if self.store.lacks(id) {
+            if id.at <= clock::now().as_second() + MAX_LEAD_SECONDS && self.store.lacks(id) {
                 let frame = self.fetch(manager, &id.to_string()).await?;
                 self.with_store(move |store| store.write(id, &frame))
                     .await?;

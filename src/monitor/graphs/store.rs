@@ -86,6 +86,14 @@ impl Store {
         }
     }
 
+    pub(super) fn make_room(&self, now: i64) {
+        let ahead = Vec::from_iter(std::iter::from_fn(|| self.frames().make_room(now)));
+        // If this fails, the next start tries again.
+        ahead
+            .into_iter()
+            .for_each(|id| drop(fs::remove_file(self.path(id))));
+    }
+
     pub(super) fn points(&self, series: Series, period: Period, now: i64) -> Points {
         let shown = self.frames().shown(period, now);
         let sample = |id| {

@@ -17,7 +17,7 @@ mod tiers;
 pub use frame::{Frame, MAX_SERIES, RECORD_BYTES, Series, find_sample};
 pub use sample::{Measure, Sample};
 pub use suggestion::suggest_reservation;
-pub use tiers::{FrameId, Frames, Period};
+pub use tiers::{FrameId, Frames, MAX_LEAD_SECONDS, Period};
 
 /// A series over time, oldest first. The time is in seconds since the Unix epoch.
 pub type Points = Vec<(i64, Sample)>;

@@ -80,6 +80,11 @@ impl fmt::Display for FrameId {
     }
 }
 
+/// A frame that is further ahead than this is from a wrong clock.
+pub const MAX_LEAD_SECONDS: i64 = 300;
+/// The number of frames for which [`Frames::make_room`] makes room.
+const SPARE: usize = 10;
+
 /// The frames that a manager has.
 #[derive(Debug, Clone, Default)]
 pub struct Frames(BTreeSet<FrameId>);
@@ -95,6 +100,17 @@ impl Frames {
         self.0.insert(id);
         let expired = self.oldest_if_more_than(id.tier, TIERS[id.tier].1)?;
         self.0.take(&expired)
+    }
+
+    /// Removes a frame from after `now` if its tier is nearly full, and returns it. Frames of a clock that was ahead would
+    /// otherwise displace all new ones.
+    pub fn make_room(&mut self, now: i64) -> Option<FrameId> {
+        let mut full = (0..TIERS.len()).filter(|it| {
+            self.oldest_if_more_than(*it, TIERS[*it].1 - SPARE)
+                .is_some()
+        });
+        let ahead = full.find_map(|tier| self.of(tier, now + MAX_LEAD_SECONDS, i64::MAX).last())?;
+        self.0.take(&ahead)
     }
 
     /// Returns true if this frame is missing, and would be kept.
@@ -143,5 +159,22 @@ impl Frames {
     fn oldest_if_more_than(&self, tier: usize, count: usize) -> Option<FrameId> {
         let all = || self.of(tier, -1, i64::MAX);
         all().nth(count).and_then(|_| all().next())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_from_the_future_give_way_to_new_ones() {
+        let mut frames = Frames::default();
+        (0..400).for_each(|it| _ = frames.insert(FrameId::measured(1_000_000 + it)));
+        assert_eq!(frames.make_room(1_000_400), None);
+        for now in 1..=100 {
+            while frames.make_room(now).is_some() {}
+            frames.insert(FrameId::measured(now));
+        }
+        assert_eq!(frames.shown(Period::default(), 100).len(), 100);
     }
 }

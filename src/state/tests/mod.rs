@@ -15,6 +15,7 @@ mod restarts;
 mod services;
 mod superseded;
 mod teams;
+mod time;
 mod volume_holds;
 mod volume_moves;
 mod volumes;

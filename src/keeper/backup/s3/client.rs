@@ -40,7 +40,7 @@ pub(super) struct Call<'a> {
 
 /// An error response.
 #[derive(Debug, thiserror::Error)]
-#[error("the server responded {status} {code}: {message}{}", if matches!(status, 401 | 403) { " (check the S3 credentials)" } else { "" })]
+#[error("the server responded {status} {code}: {message}{}", if matches!(status, 401 | 403) { " (check the S3 credentials and the node's clock)" } else { "" })]
 pub(super) struct Refusal {
     pub(super) status: u16,
     pub(super) code: String,

@@ -5,6 +5,9 @@ use serde_json::json;
 
 use super::*;
 
+/// A pairing that restored managers have made, whose log begins at second 2³².
+const AFTER_RESTORE: u64 = (1 << 32) * 1_000_000;
+
 fn remove(name: &str) -> Command {
     let (name, on, due) = (name.to_owned(), None, Vec::new());
     Command::RemoveVolume { name, on, due }
@@ -60,7 +63,7 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     let listed = &mut statuses.get_mut(&node(2)).unwrap().copies;
     let old = listed["data"].clone();
     let new = CopyStatus {
-        pairing: u64::MAX,
+        pairing: AFTER_RESTORE,
         ..old.clone()
     };
     listed.extend([("unknown".to_owned(), old), ("removed".to_owned(), new)]);
@@ -91,7 +94,7 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     newer
         .copies
         .values_mut()
-        .for_each(|it| it.pairing = u64::MAX);
+        .for_each(|it| it.pairing = AFTER_RESTORE);
     both.insert(node(3), newer);
     let chosen = world.view(|view| whereabouts::last_copy(view, &both, "unknown").map(|it| it.0));
     assert_eq!(chosen, Some(node(2)));
