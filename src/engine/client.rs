@@ -54,6 +54,7 @@ pub struct Client {
     window: AtomicWindow,
     /// Incremented to invalidate all pooled connections.
     pool_generation: AtomicU32,
+    pub(crate) clock: crate::clocks::Reported,
 }
 
 impl std::fmt::Debug for Client {
@@ -110,6 +111,7 @@ impl Client {
             calls,
             window,
             pool_generation: AtomicU32::new(0),
+            clock: crate::clocks::Reported::new(),
         }
     }
 

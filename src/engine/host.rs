@@ -143,7 +143,7 @@ impl Host {
     }
 
     /// Changes the observed state, here and in the inventory.
-    fn observe(&self, change: impl FnOnce(&mut Node)) {
+    pub(super) fn observe(&self, change: impl FnOnce(&mut Node)) {
         self.inventory.change_node(&self.observed, change);
     }
 

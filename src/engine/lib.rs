@@ -13,6 +13,7 @@ mod attach_stream;
 mod call;
 mod changes;
 mod client;
+mod clocks;
 mod connector;
 mod contact;
 mod error;

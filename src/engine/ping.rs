@@ -106,8 +106,14 @@ impl<'a> Pinger<'a> {
 async fn send(client: &Client) -> Outcome {
     let mut request = Request::new(empty());
     *request.method_mut() = http::Method::HEAD;
+    let sent = clock::now();
     match client.call_unversioned("/_ping", request).await {
-        Ok(reply) if reply.status().is_success() => (ProbeResult::Succeeded, String::new()),
+        Ok(reply) if reply.status().is_success() => {
+            client
+                .clock
+                .record(reply.headers().get(http::header::DATE), sent);
+            (ProbeResult::Succeeded, String::new())
+        }
         Ok(reply) => (
             ProbeResult::Missed,
             format!("ping returned {}", reply.status()),

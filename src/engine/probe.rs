@@ -67,6 +67,9 @@ pub(crate) async fn probe_until_stopped(
         if signal == ProbeResult::Succeeded {
             host.metrics.observe("probe", started_at);
         }
+        if let Some(seconds) = probe.clock.take() {
+            host.note_clock(seconds);
+        }
         let timeout = match host.is_declared_off() {
             true => Duration::ZERO,
             false => *host.node_timeout.borrow(),

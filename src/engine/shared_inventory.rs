@@ -175,6 +175,10 @@ impl SharedInventory {
         self.changes.mark_keys(members);
     }
 
+    pub(super) fn shift_outage(&self, shift: impl Fn(&mut jiff::Timestamp)) {
+        self.inventory.write().outage.times_mut().for_each(shift);
+    }
+
     /// Records a node's observed state.
     pub(super) fn put_node(&self, node: Arc<Node>) {
         self.inventory.write().put_node(node);

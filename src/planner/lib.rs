@@ -7,6 +7,7 @@ pub mod acme;
 pub mod agents;
 pub mod alerts;
 pub mod autoscaling;
+pub mod clocks;
 pub mod disks;
 pub mod files;
 pub mod graphs;

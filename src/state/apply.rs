@@ -15,7 +15,14 @@ impl Cluster {
     /// Applies one command. A rejected command changes nothing but the time.
     pub fn apply(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
         let previous = self.now;
-        advance_time(self, envelope.at);
+        let mut at = envelope.at;
+        // The stored times are still those of the former clock, so nothing must expire by the new one.
+        if let Command::SetTime { from, to } = envelope.body
+            && self.feature_level() >= crate::TIME_CHANGES
+        {
+            at = from.min(to);
+        }
+        advance_time(self, at);
         let Envelope {
             caller,
             feature_level,

@@ -1,7 +1,7 @@
 //! Follows changes of the system's clock without stretching or cutting delays.
 //!
 //! A jump is ignored at first, because many are undone within seconds. If it lasts, the leader moves the cluster's stored
-//! times along with it.
+//! times along with it. So does a new leader whose clock differs from that of the last one.
 //!
 //! **Invariant**: while the stored times and the leader's clock disagree, delays look longer, never shorter.
 
@@ -13,6 +13,7 @@ use flotilla_state::{Command, TIME_CHANGES};
 use jiff::{SignedDuration, Timestamp};
 
 use super::Core;
+use super::term::Term;
 use crate::Leader;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -25,7 +26,7 @@ impl Core {
     /// Watches the system's clock until the manager stops.
     pub(crate) async fn follow_clock(self: Arc<Self>) {
         clock::ignore_jumps();
-        let mut jumped = None;
+        let (mut jumped, mut was_skewed) = (None, false);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let leads =
@@ -54,25 +55,84 @@ impl Core {
             if leads {
                 self.rewind_to_own_clock().await;
             }
+            let ahead = match self.leader() {
+                Leader::Me => None,
+                leader => self.compare_clocks(leader != Leader::Nobody),
+            };
+            if let Some(ahead) = ahead.filter(|_| !was_skewed) {
+                let seconds_ahead = ahead.as_secs();
+                tracing::warn!(
+                    seconds_ahead,
+                    "this manager's clock differs from the leader's; synchronise the clocks"
+                );
+            }
+            was_skewed = ahead.is_some();
         }
+    }
+
+    /// Moves the stored times to the clock of this manager, which has just been elected. That must be its first command.
+    /// Returns false if it is still to be done.
+    pub(crate) async fn adopt_time(&self, raft_term: u64) -> bool {
+        let ahead = self.compare_clocks(false);
+        if let Some(ahead) = ahead.filter(|_| self.cluster().feature_level() >= TIME_CHANGES) {
+            let (term, to) = (
+                Term::new(self.store.clone(), Some(raft_term), &self.metrics),
+                clock::now(),
+            );
+            let is_set = self
+                .set_time(&term, to.checked_sub(ahead).unwrap_or(to), to)
+                .await;
+            term.end();
+            if !is_set {
+                return false;
+            }
+            let seconds_ahead = ahead.as_secs();
+            tracing::warn!(
+                seconds_ahead,
+                "this manager's clock differs from the last leader's; the cluster follows it"
+            );
+        }
+        *self.leader_clock.lock() = Default::default();
+        true
+    }
+
+    /// Returns when this manager started, for comparison with timestamps in the state.
+    pub(crate) fn started_at(&self) -> Timestamp {
+        let now = clock::now();
+        now.checked_sub(clock::instant() - self.began)
+            .unwrap_or(now)
+    }
+
+    /// Returns by how much this manager's clock is ahead of the leader's.
+    fn compare_clocks(&self, has_leader: bool) -> Option<SignedDuration> {
+        let mut known = self.leader_clock.lock();
+        known.observe(self.cluster().now(), clock::now(), has_leader);
+        known.ahead()
+    }
+
+    /// Follows a jump, with the times that are kept in memory.
+    fn accept_jump(&self, by: SignedDuration) {
+        clock::accept(by);
+        self.leader_clock.lock().shift(by);
+        self.fleet.shift_times(by);
     }
 
     /// Returns false if the jump is still to be followed.
     async fn follow_jump(&self, by: SignedDuration, leads: bool) -> bool {
         let from = clock::now();
         if by.is_negative() {
-            clock::accept(by);
+            self.accept_jump(by);
         }
         let is_stored = !leads
             || self
-                .set_time(from, from.checked_add(by).unwrap_or(from))
+                .set_time(&self.term(), from, from.checked_add(by).unwrap_or(from))
                 .await;
         if by.is_positive() {
             // If the command took effect after all, the next check finds the cluster's time ahead and undoes it.
             if !is_stored {
                 return false;
             }
-            clock::accept(by);
+            self.accept_jump(by);
         }
         tracing::warn!(
             seconds = by.as_secs(),
@@ -91,14 +151,13 @@ impl Core {
                 seconds,
                 "this manager's clock is behind the cluster's time; check the managers' clocks"
             );
-            self.set_time(now, now).await;
+            self.set_time(&self.term(), now, now).await;
         }
     }
 
     /// Returns true if the time is set. Only the leader's clock counts, so the command is never forwarded.
-    async fn set_time(&self, from: Timestamp, to: Timestamp) -> bool {
-        let term = self.term();
-        let result = self.commit_in(&term, Command::SetTime { from, to }).await;
+    async fn set_time(&self, term: &Term, from: Timestamp, to: Timestamp) -> bool {
+        let result = self.commit_in(term, Command::SetTime { from, to }).await;
         term.tag_pulls.forget_all();
         result
             .inspect_err(|error| tracing::warn!(%error, "failed to set the cluster's time"))

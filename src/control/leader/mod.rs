@@ -91,8 +91,7 @@ pub struct Core {
     pub(crate) tasks: Tasks,
     /// When this manager started, on the monotonic clock.
     pub(crate) began: std::time::Instant,
-    /// The same on the wall clock, for comparison with timestamps in the state.
-    pub(crate) started_at: jiff::Timestamp,
+    leader_clock: Mutex<flotilla_planner::clocks::LeaderClock>,
 }
 
 impl Core {
@@ -120,7 +119,7 @@ impl Core {
             avoided: OnceLock::new(),
             tasks,
             began: clock::instant(),
-            started_at: clock::now(),
+            leader_clock: Mutex::default(),
         };
         let init = Command::InitCluster {
             cluster: settings.cluster,

@@ -51,7 +51,7 @@ impl Manager {
                 () = self.forget_changes() => continue,
             };
             let Ok(number) = elected else { return };
-            if self.core.catch_up().await.is_err() {
+            if self.core.catch_up().await.is_err() || !self.core.adopt_time(number).await {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }

@@ -34,7 +34,8 @@ impl Nodes {
         // An engine that has not listed by then is left out.
         let _ = tokio::time::timeout(LIST_TIMEOUT, listed).await;
         let times = reached.iter().filter_map(|host| {
-            let started = host.observed().networks.engine_started?;
+            let seen = host.observed();
+            let started = seen.to_own_clock(seen.networks.engine_started?);
             Some((ready_since(host)?, started))
         });
         if have_all_restarted(times) {
@@ -52,7 +53,7 @@ impl Nodes {
 }
 
 /// Returns true if there are engines, and each has started since its node became ready. A running manager would have marked the
-/// node down in between. Start times are in nanoseconds since 1970. An engine's clock that is ahead only lengthens the wait.
+/// node down in between. Start times are in nanoseconds since 1970.
 fn have_all_restarted(times: impl Iterator<Item = (Timestamp, i64)>) -> bool {
     let mut times = times.peekable();
     times.peek().is_some()

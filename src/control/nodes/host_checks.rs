@@ -134,10 +134,11 @@ impl Nodes {
         let (cluster, is_alone) = (self.core.cluster(), self.core.is_alone());
         let own = cluster.node_of_manager(self.core.id()).map(|node| node.id);
         let hosts = self.core.fleet.hosts();
+        let started_at = self.core.started_at();
         // A manager that starts without a quorum may lack the last commits, and learn only later that a node was up.
         let was_down_at_start = |id| {
             let node = cluster.node(id);
-            node.is_some_and(|node| node.is_down() && node.since < self.core.started_at)
+            node.is_some_and(|node| node.is_down() && node.since < started_at)
         };
         self.core.fleet.inventory.update_outage(|node| {
             let (id, health) = (node.info.id, &node.health);

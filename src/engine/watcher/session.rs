@@ -42,7 +42,9 @@ pub(super) async fn open(
         .as_nanosecond()
         .midpoint(clock::now().as_nanosecond());
     let engine_nanos = facts.system_time.as_nanosecond();
+    let seconds_ahead = crate::clocks::seconds_ahead(facts.system_time, before);
     host.verify_identity(facts)?;
+    host.note_clock(seconds_ahead);
     let events = with_timeout(&host, follow(&host, last_event)).await?;
     // Read sequentially over one connection, because at startup all nodes sync at once.
     let all = EngineCall::get("/containers/json?all=1");

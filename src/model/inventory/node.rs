@@ -49,6 +49,8 @@ pub struct Node {
     pub usage_known: bool,
     /// True once each container of the latest full list was inspected, so that the times of its last run are known.
     pub is_inspected: bool,
+    /// By how much its clock is ahead of this manager's. Zero if they agree within a few seconds.
+    pub clock_ahead_seconds: i64,
     /// The images that the engine last listed.
     pub images: Arc<Images>,
     /// The networks that the engine last listed.
@@ -72,10 +74,16 @@ impl Node {
             is_listed: false,
             usage_known: false,
             is_inspected: false,
+            clock_ahead_seconds: 0,
             images: Arc::default(),
             networks: Arc::default(),
             volumes: Arc::default(),
         }
+    }
+
+    /// Converts a time of its engine to this manager's clock. Both are in nanoseconds since 1970.
+    pub const fn to_own_clock(&self, nanos: i64) -> i64 {
+        nanos.saturating_sub(self.clock_ahead_seconds.saturating_mul(1_000_000_000))
     }
 
     /// Returns true unless the node is down.

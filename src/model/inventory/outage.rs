@@ -152,6 +152,13 @@ impl Outage {
         last.is_some_and(|last| elapsed(last, now) < MIN_SETTLING_TIME)
     }
 
+    /// Returns its times, which must move when the clock is set.
+    pub fn times_mut(&mut self) -> impl Iterator<Item = &mut Timestamp> {
+        let members = self.members.values_mut();
+        let times = members.flat_map(|it| [&mut it.joined, &mut it.since]);
+        times.chain(&mut self.last_return)
+    }
+
     /// Returns true if the node is part of the outage.
     pub fn contains(&self, node: NodeId) -> bool {
         self.members.contains_key(&node)

@@ -35,7 +35,7 @@ impl View<'_> {
                 .service(container.label(labels::SERVICE_ID)?.parse().ok()?)
         };
         container.is_task()
-            && i128::from(container.created_nanos) < self.cluster.log_started_at().as_nanosecond()
+            && self.is_older_than_log(container)
             && container.request.is_some_and(is_unrecorded)
             && service().is_some()
             && container.label(labels::TASK_NAME) == Some(container.name())
@@ -60,9 +60,16 @@ impl View<'_> {
         }
         let service = container.label(labels::SERVICE_ID);
         let service = service.and_then(|id| self.cluster.service(id.parse().ok()?));
-        let log_started_at = self.cluster.log_started_at().as_nanosecond();
-        service.is_some()
-            || (container.state.is_up() && i128::from(container.created_nanos) >= log_started_at)
+        service.is_some() || (container.state.is_up() && !self.is_older_than_log(container))
+    }
+
+    fn is_older_than_log(&self, container: &Container) -> bool {
+        let (node, created) = (
+            self.inventory.node(container.host.id),
+            container.created_nanos,
+        );
+        let created = node.map_or(created, |it| it.to_own_clock(created));
+        i128::from(created) < self.cluster.log_started_at().as_nanosecond()
     }
 }
 

@@ -57,6 +57,8 @@ impl View<'_> {
     pub fn moved_recently(&self, placement: &Placement) -> bool {
         let seen = placement.container.and_then(|id| self.inventory.get(&id));
         let started = seen.and_then(|container| container.since.started);
+        let node = self.inventory.node(placement.node);
+        let started = started.map(|at| node.map_or(at, |it| it.to_own_clock(at)));
         let started = started.and_then(|at| Timestamp::from_nanosecond(at.into()).ok());
         let last = started.map_or(placement.at, |started| started.max(placement.at));
         self.now.duration_since(last) < COOLDOWN

@@ -10,7 +10,7 @@ use integration::clock::Clock;
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::flotilla::{self, Flotilla};
-use integration::lab::{Host, Lab};
+use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -183,7 +183,9 @@ fn interrupt(cluster: &Cluster, arguments: &[&str], after: &str) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
+pub(super) fn rebalanced(_: &Lab) -> Result<()> {
+    let hosts = vec![HostSpec::default().flag("--live-restore=true"); 3];
+    let lab = &Lab::start(&Spec { hosts, keep: false })?;
     let clock = Clock::new()?;
     let mut manager = Flotilla::prepared(&lab.endpoints(), &[])?;
     manager.follow(clock.clone());
@@ -206,7 +208,19 @@ pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
         Ok(())
     };
     assert_output("rebalance --dry-run", "less than 10 minutes ago", 6)?;
+    // A jump alone does not end the cooldown, so the engine's records become older too, except that of `app1`.
+    full.stop_engine()?;
+    full.shell(
+        r#"at=$(date -u -d '-11 min' +%FT%TZ)
+           grep -L '"/app1"' /var/lib/docker/containers/*/config.v2.json |
+               xargs sed -i "s/\"StartedAt\":\"[^\"]*/\"StartedAt\":\"$at/""#,
+    )?;
+    full.start_engine()?;
+    cluster.wait_until_ready(3)?;
     clock.set_for_good(11 * 60, &cluster.manager)?;
+    wait::until_true("the skew to be noticed", MOVE_TIMEOUT, || {
+        Ok(cluster.run("info")?.stderr.contains("clock of node host1"))
+    })?;
     assert_output("rebalance --dry-run", "6 -> 2", 6)?;
     assert_output(
         "rebalance --max-moves 1",
@@ -217,5 +231,6 @@ pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         ensure!(running(host, "app")? == 2, "{}", host.name());
     }
+    ensure!(cluster.node_of("app1")? == full.name());
     cluster.assert_output("inspect -f {{.Id}} app-db", &db)
 }

@@ -27,7 +27,10 @@ pub(super) fn jump(lab: &Lab) -> Result<()> {
         clock.set(2 * 3600)?;
         match round {
             "running" => mentions("clock has jumped", || Ok(cluster.manager.log()))?,
-            _ => restart(&mut cluster)?,
+            _ => {
+                restart(&mut cluster)?;
+                mentions("behind this manager's", || Ok(cluster.run("info")?.stderr))?;
+            }
         }
         cluster.ok(&format!(
             "service update -d --no-resolve-image --label-add round={round} web"

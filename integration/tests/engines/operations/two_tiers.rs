@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use integration::clock::Clock;
 use integration::lab::{Host, Lab};
 use integration::managers::Managers;
 use integration::{http, wait};
@@ -23,6 +24,13 @@ const FRONT: &str = r##"busybox sh -c 'cd /tmp; mkdir cgi-bin; touch alive;
 
 pub(super) fn everyday_operations(lab: &Lab) -> Result<()> {
     let mut managers = deploy(lab)?;
+    let clocks = [Clock::new()?, Clock::new()?, Clock::new()?];
+    for (index, clock) in clocks.iter().enumerate() {
+        managers.stop(index)?;
+        managers.manager_mut(index).follow(clock.clone());
+        managers.start_all()?;
+        until_complete(&managers)?;
+    }
     // The host that a load balancer avoids, as its health URL tells it to.
     let avoided = Mutex::new(None);
     let avoid = |index| *avoided.lock().unwrap_or_else(PoisonError::into_inner) = index;
@@ -44,6 +52,10 @@ pub(super) fn everyday_operations(lab: &Lab) -> Result<()> {
     })
     .context("during prunes and engine restarts")?;
     under_load(requests, || {
+        // The clock stays wrong, so the manager follows it during the later steps.
+        let leader = managers.leader()?;
+        clocks[leader].set(2 * 3600)?;
+        mentions("clock has jumped", || Ok(managers.manager(leader).log()))?;
         for _ in 0..2 {
             managers
                 .run(
@@ -57,7 +69,7 @@ pub(super) fn everyday_operations(lab: &Lab) -> Result<()> {
         managers.run(0, "service rollback -d back")?.ok()?;
         until_complete(&managers)
     })
-    .context("during a broken release")?;
+    .context("during a clock jump and a broken release")?;
     under_load(requests, || {
         for (index, host) in lab.hosts().iter().enumerate() {
             managers

@@ -100,6 +100,18 @@ pub(super) fn add_node(
             *cluster.generic.entry(name.clone()).or_default() += has;
         }
     }
+    if seen.clock_ahead_seconds != 0 && health.liveness != Liveness::Down {
+        let (name, seconds) = (&seen.info.name, seen.clock_ahead_seconds.unsigned_abs());
+        let direction = if seen.clock_ahead_seconds > 0 {
+            "ahead of"
+        } else {
+            "behind"
+        };
+        cluster.warnings.push(format!(
+            "WARNING: the clock of node {name} is {seconds}s {direction} this manager's: synchronise both, for example with \
+             `timedatectl set-ntp true`"
+        ));
+    }
     if counts.of_another_cluster > 0 {
         cluster
             .warnings
