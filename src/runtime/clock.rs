@@ -5,14 +5,16 @@
 //! **Invariant**: in a thread with a simulation, all values from here depend on the seed alone.
 
 use std::cell::RefCell;
-use std::sync::LazyLock;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use raft_store::sim::SeededRng;
 use rand::Rng;
+
+use crate::spawn::Process;
 
 /// A larger difference between two clocks counts as a jump.
 pub const MAX_STEP: SignedDuration = SignedDuration::from_secs(2);
@@ -28,8 +30,8 @@ thread_local! {
 struct Simulated {
     started_at: Timestamp,
     from: Instant,
-    /// Takes the place of [`ORIGIN`].
-    origin: AtomicI64,
+    /// The clock outside any process.
+    clock: Arc<ProcessClock>,
     rng: SeededRng,
 }
 
@@ -43,7 +45,7 @@ pub fn simulate(started_at: Timestamp, seed: u64) -> Simulation {
     let simulated = Simulated {
         started_at,
         from: instant(),
-        origin: AtomicI64::new(0),
+        clock: Arc::default(),
         rng: SeededRng::new(seed),
     };
     SIMULATED.set(Some(simulated));
@@ -56,13 +58,29 @@ impl Drop for Simulation {
     }
 }
 
-/// Makes the system's clock jump in this thread's simulation.
-pub fn simulate_jump(by: SignedDuration) {
-    SIMULATED.with_borrow_mut(|simulated| {
-        if let Some(simulated) = simulated {
-            simulated.started_at = shifted(simulated.started_at, by);
-        }
-    });
+/// By how much the clock of a simulated machine is ahead. All clones are the same clock.
+#[derive(Debug, Clone, Default)]
+pub struct Skew(Arc<AtomicI64>);
+
+impl Skew {
+    /// Returns the current difference.
+    pub fn get(&self) -> SignedDuration {
+        SignedDuration::from_micros(self.0.load(Relaxed))
+    }
+
+    /// Makes the clock jump.
+    pub fn add(&self, by: SignedDuration) {
+        let micros = i64::try_from(by.as_micros()).unwrap_or_default();
+        self.0.fetch_add(micros, Relaxed);
+    }
+}
+
+/// The wall clock of a simulated process.
+#[derive(Debug, Default)]
+pub(crate) struct ProcessClock {
+    pub(crate) skew: Skew,
+    /// Takes the place of [`ORIGIN`].
+    pub(crate) origin: AtomicI64,
 }
 
 /// Both clocks of the system at one moment.
@@ -93,25 +111,22 @@ impl Reading<'_> {
 )]
 fn read<T>(with: impl FnOnce(Reading<'_>) -> T) -> T {
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
-    SIMULATED.with_borrow(|simulated| {
-        with(match simulated {
-            Some(simulated) => {
-                let elapsed = instant().saturating_duration_since(simulated.from);
-                Reading {
-                    wall: simulated
-                        .started_at
-                        .checked_add(elapsed)
-                        .unwrap_or(Timestamp::MAX),
-                    elapsed,
-                    origin: &simulated.origin,
-                }
-            }
-            None => Reading {
-                elapsed: STARTED.elapsed(),
-                wall: Timestamp::now(),
-                origin: &ORIGIN,
-            },
-        })
+    SIMULATED.with_borrow(|simulated| match simulated {
+        Some(simulated) => {
+            let elapsed = instant().saturating_duration_since(simulated.from);
+            let wall = simulated.started_at.checked_add(elapsed);
+            let clock = Process::current_clock().unwrap_or_else(|| Arc::clone(&simulated.clock));
+            with(Reading {
+                wall: shifted(wall.unwrap_or(Timestamp::MAX), clock.skew.get()),
+                elapsed,
+                origin: &clock.origin,
+            })
+        }
+        None => with(Reading {
+            elapsed: STARTED.elapsed(),
+            wall: Timestamp::now(),
+            origin: &ORIGIN,
+        }),
     })
 }
 
@@ -202,14 +217,19 @@ mod tests {
                 SignedDuration::from_hours(hours),
             );
             let _simulation = simulate(start, 7);
-            ignore_jumps();
-            simulate_jump(jump);
-            tokio::time::sleep(Duration::from_secs(10)).await;
+            let skew = Skew::default();
+            let in_process = async {
+                ignore_jumps();
+                skew.add(jump);
+                tokio::time::sleep(Duration::from_secs(10)).await;
+                assert_eq!(now().duration_since(start).as_secs(), 10);
+                assert_eq!(deviation(), jump);
+                accept(jump);
+                assert_eq!(now().duration_since(start).as_secs(), 10 + jump.as_secs());
+                assert!(deviation().is_zero());
+            };
+            Process::with_skew(skew.clone()).enter(in_process).await;
             assert_eq!(now().duration_since(start).as_secs(), 10);
-            assert_eq!(deviation(), jump);
-            accept(jump);
-            assert_eq!(now().duration_since(start).as_secs(), 10 + jump.as_secs());
-            assert!(deviation().is_zero());
         }
     }
 }

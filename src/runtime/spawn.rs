@@ -17,6 +17,8 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tracing::instrument::{Instrument as _, Instrumented};
 
+use crate::clock::{ProcessClock, Skew};
+
 type BoxedTask = BoxFuture<'static, ()>;
 
 /// The tasks that live as long as the manager. Cheap to clone; all clones share one set.
@@ -170,7 +172,7 @@ tokio::task_local! {
 /// The tasks of one manager, for tests that run several managers in one runtime. A test can kill them as an operating
 /// system kills a process: unfinished work is lost, and no destructor waits.
 #[derive(Debug, Clone, Default)]
-pub struct Process(Arc<Mutex<Members>>);
+pub struct Process(Arc<Mutex<Members>>, Arc<ProcessClock>);
 
 #[derive(Debug, Default)]
 struct Members {
@@ -183,6 +185,16 @@ impl Process {
     /// Creates a process without tasks.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like [`Self::new`], on a simulated machine whose clock may be wrong.
+    pub fn with_skew(skew: Skew) -> Self {
+        let origin = Default::default();
+        Self(Arc::default(), Arc::new(ProcessClock { skew, origin }))
+    }
+
+    pub(crate) fn current_clock() -> Option<Arc<ProcessClock>> {
+        PROCESS.try_with(|it| Arc::clone(&it.1)).ok()
     }
 
     /// Runs `work` within the caller's task. Tasks that it spawns belong to the process.

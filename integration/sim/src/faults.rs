@@ -56,6 +56,8 @@ pub enum Effect {
     NewTerm,
     /// Change notifications were lost before the leader processed them.
     LostNotification,
+    /// A manager's clock was set.
+    ClockJump,
     /// A node was drained.
     DrainedNode,
     /// A keeper crashed.
@@ -108,6 +110,7 @@ impl Effect {
             Self::StaggeredBoot,
             Self::FullDisk,
             Self::NewTerm,
+            Self::ClockJump,
             Self::LostNotification,
             Self::DrainedNode,
             Self::KilledKeeper,

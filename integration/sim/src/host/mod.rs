@@ -28,6 +28,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use raft_store::sim::SeededRng;
 use raft_store::watch;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -533,9 +534,14 @@ impl Host {
             receiver.await.ok().flatten()
         };
         // There is no response if the connection was reset or the engine has stopped.
-        let Some(response) = response else {
+        let Some(mut response) = response else {
             return std::future::pending().await;
         };
+        // Otherwise hyper would add the real time.
+        let date =
+            DateTimePrinter::new().timestamp_to_rfc9110_string(&flotilla_runtime::clock::now());
+        let date = date.ok().and_then(|it| it.parse().ok());
+        (response.headers_mut()).extend(date.map(|it: http::HeaderValue| (http::header::DATE, it)));
         response.map(|body| FaultyBody {
             body,
             host: self,

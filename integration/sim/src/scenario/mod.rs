@@ -11,7 +11,7 @@
 //! | --- | --- |
 //! | `engines 2`, `cpus 4`, `managers 3` | in the first block: the number of engines, CPUs per engine and managers |
 //! | `advance 5s` | advances the clock |
-//! | `set-clock +7200s`, `set-clock -5s` | makes the wall clock jump |
+//! | `set-clock +7200s`, `set-clock -5s 2` | makes the clocks of all managers jump, or that of one |
 //! | `running` | prints the running containers, read directly from the engines |
 //! | `reads` | prints the number of container lists and inspects that all engines have got since the last `reads` |
 //! | `write data text` | writes to a volume that a running container mounts |
@@ -321,8 +321,13 @@ impl Runner {
                 runner.send(&rest.join(" ")).await?;
             }
             ["advance", time] => tokio::time::sleep(duration(time)?).await,
-            ["set-clock", by] => {
-                clock::simulate_jump(by.parse().map_err(|_| format!("invalid duration: {by}"))?)
+            ["set-clock", by, only @ ..] => {
+                let by = by.parse().map_err(|_| format!("invalid duration: {by}"))?;
+                for number in 0..world.managers() {
+                    if only.iter().all(|it| it.parse() == Ok(number + 1)) {
+                        world.skew(number).add(by);
+                    }
+                }
             }
             ["fault", host, what, fault @ ..] => self.host(host)?.plan(what, read_fault(fault)?),
             ["kill"] => self.crash(Crash::Kill).await,

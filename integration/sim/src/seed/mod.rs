@@ -3,6 +3,7 @@
 //! **Invariant**: every choice derives from the seed. All faults end before the final checks, and nothing may be stuck
 //! then.
 
+mod clocks;
 mod protection;
 mod steady;
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use flotilla_runtime::clock;
 use flotilla_state::superseded;
-use futures_util::future::{LocalBoxFuture, OptionFuture, join, join_all, join3, join4, join5};
+use futures_util::future::{LocalBoxFuture, OptionFuture, join, join_all, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::SeededRng;
 
@@ -96,6 +97,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
         is_steady,
         has_protection,
         has_bad_network: seed % 5 == 3,
+        clock_seed: (seed % 7 == 2).then_some(seed.rotate_left(17)),
         is_dense: seed >= FIRST_DENSE_SEED,
         focus,
         keep_replaced: [None, Some("20s"), Some("0s")]
@@ -125,6 +127,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
 /// Clears all faults.
 pub(super) fn heal(world: &World) {
     world.steps.cancel_crash();
+    clocks::synchronise(world);
     world.peer_links.heal();
     world.fill_disk(false);
     for host in &world.hosts {
@@ -170,6 +173,8 @@ struct SeedRun {
     has_protection: bool,
     /// In every fifth of the other worlds, the links between managers and hosts fail too.
     has_bad_network: bool,
+    /// In every seventh world that is not steady, the managers have [wrong clocks](clocks).
+    clock_seed: Option<u64>,
     /// See [`FIRST_DENSE_SEED`].
     is_dense: bool,
     /// A focused world is dense too.
@@ -198,7 +203,16 @@ impl SeedRun {
             let mut keepers = SeededRng::new(rng.clone().next_u64().rotate_left(32));
             let keeper_faults =
                 OptionFuture::from(protection.as_ref().map(|it| it.disturb(&mut keepers)));
-            join3(self.churn(rng), self.network_faults(network), keeper_faults).await;
+            let mut jumps = self.clock_seed.map(SeededRng::new);
+            let jumps =
+                OptionFuture::from(jumps.as_mut().map(|it| clocks::disturb(&self.world, it)));
+            join4(
+                self.churn(rng),
+                self.network_faults(network),
+                keeper_faults,
+                jumps,
+            )
+            .await;
         }
         heal(&self.world);
         let recovery = OptionFuture::from(protection.as_ref().map(Protection::settle));

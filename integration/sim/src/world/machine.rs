@@ -39,6 +39,7 @@ pub(super) struct MachineState {
     /// True if a bit of the log was flipped, so that it may be rejected.
     pub(super) flipped: bool,
     pub(super) disk_is_full: bool,
+    pub(super) skew: flotilla_runtime::clock::Skew,
     /// It has lost power and was not booted yet.
     pub(super) is_off: bool,
     /// True if a new manager replaces the current one when that stops.

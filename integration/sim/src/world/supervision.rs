@@ -28,7 +28,10 @@ impl World {
             while !machine.can_start() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            let (incarnation, process) = (Arc::<Incarnation>::default(), Process::new());
+            let (incarnation, process) = (
+                Arc::<Incarnation>::default(),
+                Process::with_skew(self.skew(number)),
+            );
             self.steps.register(number, &incarnation);
             self.prepare(number, &incarnation);
             let world = Arc::clone(self);
@@ -111,6 +114,11 @@ impl World {
     pub(crate) fn crash(&self, crash: Crash) {
         self.steps.crash_at(0, crash, 0);
         self.steps.take("the end");
+    }
+
+    /// Returns the error of a manager's clock.
+    pub(crate) fn skew(&self, number: usize) -> clock::Skew {
+        lock(&self.machines[number].state).skew.clone()
     }
 
     /// Sets the restart delay for future crashes.
