@@ -90,6 +90,11 @@ pub(super) fn is_proven(context: &ServiceContext<'_>) -> bool {
     guarded(context).is_none_or(|update| update.is_proven)
 }
 
+/// Returns true while an update has neither proved its version nor paused.
+pub(super) fn is_undecided(context: &ServiceContext<'_>) -> bool {
+    guarded(context).is_some_and(|update| update.state.is_in_progress() && !update.is_proven)
+}
+
 /// Records that the version is proven.
 pub(super) fn record(context: &ServiceContext<'_>, next: &mut Plan) {
     if is_proven(context) {

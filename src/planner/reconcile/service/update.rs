@@ -360,7 +360,8 @@ fn has_to_leave(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
     };
     let can_move = |placement: &Arc<Placement>| {
         context.is_unwanted(placement.node)
-            && (!awaits_update || is_drained(placement.node))
+            // A move would replace a good task with the version that is on trial.
+            && (!awaits_update || (is_drained(placement.node) && !trial::is_undecided(context)))
             && !services::is_pinned_to_node(view, placement)
     };
     view.placement_of_task(seen.task).is_some_and(can_move)
