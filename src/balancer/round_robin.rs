@@ -20,6 +20,7 @@ pub(super) struct Backend {
     pub(super) container: ShortId,
     pub(super) port: u16,
     is_healthy: bool,
+    is_fallback: bool,
     /// Part of the identity, so that idle connections in clear text are dropped when it changes.
     is_relayed: bool,
 }
@@ -30,6 +31,7 @@ impl From<&protocol::Backend> for Backend {
             container: backend.container,
             port: backend.port,
             is_healthy: backend.is_healthy,
+            is_fallback: backend.is_fallback,
             is_relayed: backend.is_relayed,
         }
     }
@@ -57,6 +59,8 @@ struct Condition {
     is_up: bool,
     /// True if its health check has passed, or it has none.
     is_healthy: bool,
+    /// True if it takes the clients that the healthy ones refuse.
+    is_fallback: bool,
     /// True if a connection to it has just failed.
     has_failed: bool,
 }
@@ -96,6 +100,7 @@ impl<T: Clone> RoundRobin<T> {
         let all = self.all.iter().map(|member| Condition {
             is_up: is_up(&member.target),
             is_healthy: member.backend.is_healthy,
+            is_fallback: member.backend.is_fallback,
             has_failed: member.ejected_until.is_some_and(|until| until > now),
         });
         let order = order(first, &all.collect::<Vec<_>>());
@@ -157,23 +162,24 @@ impl<T: Clone> RoundRobin<T> {
 
 /// Returns the indexes to try, in order, for a rotation that starts at `first`.
 fn order(first: usize, all: &[Condition]) -> Vec<usize> {
-    let some_healthy = all.iter().any(|one| one.is_up && one.is_healthy);
+    let works = |one: &Condition| one.is_healthy || one.is_fallback;
+    let some_work = all.iter().any(|one| one.is_up && works(one));
     let rotated = (first..all.len()).chain(0..first);
-    let (good, bad): (Vec<_>, Vec<_>) = rotated
-        .filter(|at| all[*at].is_healthy || !some_healthy)
-        .partition(|at| all[*at].is_up && !all[*at].has_failed);
-    good.into_iter().chain(bad).collect()
+    let mut order = Vec::from_iter(rotated.filter(|at| works(&all[*at]) || !some_work));
+    order.sort_by_key(|at| (!all[*at].is_up || all[*at].has_failed, all[*at].is_fallback));
+    order
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Each word is a container: `healthy` or `ill`, with `-down` or `-failed` if so.
+    /// Each word is a container: `healthy`, `fallback` or `ill`, with `-down` or `-failed` if so.
     fn check(first: usize, all: &str, expected: &[usize]) {
         let read = |word: &str| Condition {
             is_up: !word.ends_with("-down"),
             is_healthy: word.starts_with("healthy"),
+            is_fallback: word.starts_with("fallback"),
             has_failed: word.ends_with("-failed"),
         };
         let conditions: Vec<_> = all.split(' ').map(read).collect();
@@ -199,11 +205,19 @@ mod tests {
         check(0, "healthy-down ill-failed ill", &[2, 0, 1]);
     }
 
+    #[test]
+    fn a_fallback_gets_the_clients_that_the_others_refuse() {
+        check(0, "fallback healthy ill", &[1, 0]);
+        check(0, "healthy-failed fallback", &[1, 0]);
+        check(0, "ill healthy-down fallback", &[2, 1]);
+    }
+
     fn backend(number: u8) -> Backend {
         Backend {
             container: ShortId([number; 8]),
             port: 80,
             is_healthy: true,
+            is_fallback: false,
             is_relayed: false,
         }
     }

@@ -190,8 +190,16 @@ impl IngressServer {
                 let now = self.manager.cluster();
                 let mut ports = self.changed_ports();
                 ports.extend(changed_services(&seen, &now));
-                if !changes::updated_nodes(&now, &seen).is_empty() {
+                let nodes = changes::updated_nodes(&now, &seen);
+                if !nodes.is_empty() {
                     self.update_relays();
+                }
+                if (nodes.iter()).any(|it| now.expects_shutdown(*it) != seen.expects_shutdown(*it))
+                {
+                    ports.extend(self.balancer.ports().into_iter().map(|id| IngressPort {
+                        protocol: flotilla_planner::routing::protocol_of(id),
+                        number: id.number,
+                    }));
                 }
                 seen = now;
                 for port in ports {

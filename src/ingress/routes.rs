@@ -59,7 +59,14 @@ impl IngressServer {
                 true => {
                     let replacement = |old| cluster.replacement_of(old)?.container;
                     let now = clock::now().as_second();
-                    Some(standalone(id, &table.backends(port), replacement, now))
+                    let is_leaving = |node| cluster.expects_shutdown(node);
+                    Some(standalone(
+                        id,
+                        &table.backends(port),
+                        replacement,
+                        is_leaving,
+                        now,
+                    ))
                 }
                 false => routing::service_port(&cluster, id, |service| {
                     let tasks =
@@ -128,6 +135,7 @@ fn standalone(
     id: PortId,
     containers: &[Backend],
     replacement: impl Fn(ContainerId) -> Option<ContainerId>,
+    is_leaving: impl Fn(flotilla_model::NodeId) -> bool,
     now_seconds: i64,
 ) -> Port {
     let is_healthy = |id| {
@@ -141,11 +149,13 @@ fn standalone(
         port: it.port,
         direct: None,
         is_healthy: it.is_healthy,
+        is_fallback: false,
         accepts: !replacement(it.container).is_some_and(is_healthy),
         is_relayed: false,
         proxy_protocol: None,
     });
-    let backends: Vec<_> = backends.collect();
+    let leaving = containers.iter().map(|it| is_leaving(it.node));
+    let backends = routing::avoid_shutdowns(backends.zip(leaving).collect());
     let is_moving = backends.iter().any(|it| !it.accepts);
     let group = Service {
         backends,
@@ -178,10 +188,28 @@ mod tests {
         });
         let backends: Vec<_> = backends.collect();
         let replacement = |old| (old == id(1)).then_some(id(3));
-        let port = standalone(PortId::tcp(80), &backends, replacement, 100);
+        let port = standalone(PortId::tcp(80), &backends, replacement, |_| false, 100);
         let group = &port.services[0];
         let accepts = group.backends.iter().map(|it| it.accepts);
         (accepts.collect(), group.ready_by)
+    }
+
+    #[test]
+    fn a_container_on_a_node_in_maintenance_is_a_fallback() {
+        let backends = [1, 2].map(|number| Backend {
+            container: ContainerId::from_bytes([number; 32]),
+            node: NodeId::from_bytes([number; 16]),
+            port: 80,
+            is_healthy: true,
+            is_task: false,
+        });
+        let is_leaving = |node| node == backends[0].node;
+        let fallbacks = |backends| {
+            let port = standalone(PortId::tcp(80), backends, |_| None, is_leaving, 100);
+            Vec::from_iter(port.services[0].backends.iter().map(|it| it.is_fallback))
+        };
+        assert_eq!(fallbacks(&backends), [true, false]);
+        assert_eq!(fallbacks(&backends[..1]), [false]);
     }
 
     #[test]

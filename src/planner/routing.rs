@@ -120,8 +120,7 @@ pub fn certificate(cluster: &Cluster, name: &CertificateName) -> Option<Arc<Serv
     }
 }
 
-/// Returns the backends of a service. Those on a node that is about to shut down count as unhealthy, so that they get
-/// clients only if no other is up.
+/// Returns the backends of a service.
 fn backends(
     cluster: &Cluster,
     tasks: &[Arc<Container>],
@@ -132,13 +131,21 @@ fn backends(
         let backend = task(cluster, it, id, is_encrypted)?;
         Some((backend, cluster.expects_shutdown(it.host.id)))
     });
-    let backends: Vec<_> = backends.collect();
+    avoid_shutdowns(backends.collect())
+}
+
+/// Takes backends, each with whether its node is about to shut down. Those get only the clients that no other takes.
+pub fn avoid_shutdowns(backends: Vec<(Backend, bool)>) -> Vec<Backend> {
     let has_staying = backends
         .iter()
-        .any(|(backend, is_leaving)| backend.accepts && !is_leaving);
-    let backends = backends.into_iter().map(|(backend, is_leaving)| Backend {
-        is_healthy: backend.is_healthy && !(is_leaving && has_staying),
-        ..backend
+        .any(|(backend, is_leaving)| backend.accepts && backend.is_healthy && !is_leaving);
+    let backends = backends.into_iter().map(|(backend, is_leaving)| {
+        let is_fallback = backend.is_healthy && is_leaving && has_staying;
+        Backend {
+            is_healthy: backend.is_healthy && !is_fallback,
+            is_fallback,
+            ..backend
+        }
     });
     backends.collect()
 }
@@ -161,6 +168,7 @@ fn task(
         port: port.on_node,
         direct: port.direct,
         is_healthy,
+        is_fallback: false,
         accepts: is_healthy && cluster.accepts_connections(container.id),
         // A task from before encryption was enabled keeps its clients until its node has a relay.
         is_relayed: port.is_private || (is_encrypted && relay_key(cluster, node).is_some()),

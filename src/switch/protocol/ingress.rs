@@ -187,6 +187,9 @@ pub struct Backend {
     pub direct: Option<SocketAddr>,
     /// False while its health check has not passed.
     pub is_healthy: bool,
+    /// True if it counts as unhealthy only because its node is about to shut down. It gets the clients that the others refuse.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fallback: bool,
     /// False if it gets no new clients.
     pub accepts: bool,
     /// True if other hosts must connect through its node's relay.
