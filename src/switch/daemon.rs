@@ -5,6 +5,7 @@
 //! **Invariant**: standard input and output never block. A hung manager does not stall DNS.
 
 use std::io::{self, Read, Write};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -19,7 +20,7 @@ use crate::names::Names;
 use crate::prober::Prober;
 use crate::resolver::Resolver;
 use crate::retry::{self, Cause};
-use crate::{Configuration, Problem, Report, Subnet, SwitchRequest};
+use crate::{Configuration, Problem, Report, Subnet, SwitchRequest, owners};
 
 /// The file in which the configuration survives a restart.
 const CONFIGURATION_PATH: &str = "/configuration.json";
@@ -48,6 +49,8 @@ pub fn run() -> Result<(), String> {
         prober: Prober::open(own).map_err(|error| format!("{}: {error}", bind_error("probes")))?,
         configuration,
         silent: Vec::new(),
+        outdated: Vec::new(),
+        corrected: None,
         requests: Some(Vec::new()),
         reported: None,
         problem: None,
@@ -67,6 +70,9 @@ struct Switch {
     prober: Prober,
     /// The blocks of the peers that service addresses avoid.
     silent: Vec<Subnet>,
+    /// The addresses that have changed hands, and the configuration without them if there are any.
+    outdated: Vec<Ipv4Addr>,
+    corrected: Option<Configuration>,
     /// The incomplete line read so far, or `None` once standard input is closed.
     requests: Option<Vec<u8>>,
     /// The revision and connection state that were last reported.
@@ -106,7 +112,11 @@ impl Switch {
             }
             if probes {
                 let now = self.now();
-                self.prober.receive(now);
+                if self.prober.receive(now)
+                    && self.prober.outdated(&self.configuration) != self.outdated
+                {
+                    self.configure();
+                }
             }
             let now = self.now();
             self.resolver.serve(&resolver_ready, now);
@@ -150,9 +160,10 @@ impl Switch {
     /// Reconciles the data plane and reports the result.
     fn apply(&mut self, now: Duration) {
         let applied = self.data_plane.apply(&self.configuration);
-        let services = self
-            .data_plane
-            .apply_services(&self.configuration, &self.silent);
+        let services = self.data_plane.apply_services(
+            self.corrected.as_ref().unwrap_or(&self.configuration),
+            &self.silent,
+        );
         let is_applied = applied.is_ok();
         let connected = applied.and_then(|()| self.data_plane.connect());
         let lacks_tunnel = is_applied && connected.is_err();
@@ -202,9 +213,15 @@ impl Switch {
 
     fn configure(&mut self) {
         let now = self.now();
-        self.resolver
-            .configure(Names::new(&self.configuration), now);
         self.prober.configure(&self.configuration);
+        self.outdated = self.prober.outdated(&self.configuration);
+        self.corrected = (!self.outdated.is_empty()).then(|| {
+            let mut corrected = self.configuration.clone();
+            owners::remove(&mut corrected, &self.outdated);
+            corrected
+        });
+        let current = self.corrected.as_ref().unwrap_or(&self.configuration);
+        self.resolver.configure(Names::new(current), now);
         self.next_reconcile = Duration::ZERO;
     }
 

@@ -13,6 +13,7 @@
 //! | [`names`] | What a name resolves to for a container |
 //! | [`dns`], [`query`] | The response to a query, and its wire format |
 //! | [`path_monitor`] | Packet loss and round-trip time to each peer |
+//! | [`owners`] | The addresses that have changed hands since the last configuration |
 //! | [`retry`] | The delay after a failure |
 //! | [`modules`] | The kernel module that an error points to |
 //!
@@ -44,6 +45,7 @@ pub mod forwarder;
 pub mod modules;
 pub mod names;
 pub mod netlink;
+pub mod owners;
 pub mod path_monitor;
 pub mod port_probe;
 pub mod prober;

@@ -12,12 +12,16 @@ use std::time::Duration;
 
 use crate::configuration::{Condition, Path};
 use crate::path_monitor::{PathMonitor, is_large};
-use crate::{Configuration, Subnet};
+use crate::{Configuration, Subnet, owners};
 
 /// The UDP port for probes inside the overlay: the echo port, which no VXLAN socket in the container would use.
 const PORT: u16 = 7;
 const PROBE: &[u8; 8] = b"probe\0\0\x01";
 const REPLY: &[u8; 8] = b"reply\0\0\x01";
+/// Precedes a [table of owners](owners). Older switches ignore it.
+const OWNERS: &[u8; 8] = b"owners\0\x01";
+/// The size of the largest such packet that is sent. It has room for a block of 254 addresses.
+const MAX_OWNERS: usize = 1100;
 const MAGIC_LEN: usize = 8;
 /// The size of a small probe: the magic and a sequence number.
 const SMALL: usize = MAGIC_LEN + 8;
@@ -35,6 +39,8 @@ pub struct Prober {
     /// Keyed by the address of the peer's switch.
     peers: BTreeMap<Ipv4Addr, Peer>,
     largest: usize,
+    /// The packet with this switch's table of owners.
+    owners: Vec<u8>,
     due: Duration,
 }
 
@@ -44,6 +50,8 @@ struct Peer {
     block: Subnet,
     monitor: PathMonitor,
     reported: Condition,
+    /// Its latest table of owners.
+    owners: Vec<u8>,
 }
 
 impl Prober {
@@ -55,6 +63,7 @@ impl Prober {
             socket,
             peers: BTreeMap::new(),
             largest: SMALL,
+            owners: Vec::new(),
             due: Duration::ZERO,
         })
     }
@@ -74,9 +83,42 @@ impl Prober {
                 block: peer.block,
                 monitor: PathMonitor::default(),
                 reported: Condition::Unknown,
+                owners: Vec::new(),
             };
             self.peers.insert(address, known.unwrap_or_else(new));
         }
+        let owners = [&OWNERS[..], &owners::encode(configuration)].concat();
+        let has_changed = owners.get(SMALL..) != self.owners.get(SMALL..);
+        self.owners = owners;
+        // An address that has become free may be reused before the next probe.
+        if has_changed {
+            self.send_owners();
+        }
+    }
+
+    fn send_owners(&self) {
+        for address in self
+            .peers
+            .keys()
+            .filter(|_| self.owners.len() <= MAX_OWNERS)
+        {
+            // The next one follows with the probes.
+            drop(self.socket.send_to(&self.owners, (*address, PORT)));
+        }
+    }
+
+    /// Returns the addresses that have changed hands, according to the peers' tables.
+    #[must_use]
+    pub fn outdated(&self, configuration: &Configuration) -> Vec<Ipv4Addr> {
+        let mut all = Vec::new();
+        for peer in self.peers.values() {
+            all.append(&mut owners::outdated(
+                configuration,
+                peer.block,
+                &peer.owners,
+            ));
+        }
+        all
     }
 
     /// Returns the probe interval for one peer. All switches have the same number of peers, and so the same interval.
@@ -97,6 +139,7 @@ impl Prober {
             return;
         }
         self.due = now + self.interval();
+        self.send_owners();
         let mut packet = vec![0; self.largest];
         packet[..MAGIC_LEN].copy_from_slice(PROBE);
         for (address, peer) in &mut self.peers {
@@ -112,37 +155,46 @@ impl Prober {
         }
     }
 
-    /// Handles the pending packets.
-    pub fn receive(&mut self, now: Duration) {
-        let mut packet = [0; SMALL];
+    /// Handles the pending packets. Returns true if a peer's table of owners has changed.
+    pub fn receive(&mut self, now: Duration) -> bool {
+        let mut has_changed = false;
+        let mut packet = [0; MAX_OWNERS];
         for _ in 0..BATCH {
             match self.socket.recv_from(&mut packet) {
                 Ok((length, SocketAddr::V4(from))) if length >= SMALL => {
-                    self.handle(packet, *from.ip(), now);
+                    has_changed |= self.handle(&mut packet[..length], *from.ip(), now);
                 }
                 Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 // Possibly an ICMP port unreachable error from a peer.
                 Err(_) => {}
             }
         }
+        has_changed
     }
 
-    fn handle(&mut self, mut packet: [u8; SMALL], from: Ipv4Addr, now: Duration) {
+    fn handle(&mut self, packet: &mut [u8], from: Ipv4Addr, now: Duration) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else {
-            return;
+            return false;
         };
+        if let Some(table) = packet.strip_prefix(OWNERS) {
+            let has_changed = table != peer.owners;
+            table.clone_into(&mut peer.owners);
+            return has_changed;
+        }
+        let packet = &mut packet[..SMALL];
         let (magic, sequence) = packet.split_at_mut(MAGIC_LEN);
         if magic == PROBE {
             peer.monitor.receive_probe(now);
             magic.copy_from_slice(REPLY);
             // The peer will probe again.
-            drop(self.socket.send_to(&packet, (from, PORT)));
+            drop(self.socket.send_to(packet, (from, PORT)));
         } else if magic == REPLY
             && let Ok(sequence) = <[u8; 8]>::try_from(&*sequence)
         {
             peer.monitor.receive(u64::from_be_bytes(sequence), now);
         }
+        false
     }
 
     /// Returns the blocks of the peers that were last reported as silent.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use integration::cluster::Cluster;
 use integration::lab::{ClientNetwork, Lab};
-use integration::web;
+use integration::{http, wait, web};
 
-use super::{CREATE, mentions, runs, swarm};
+use super::{CREATE, TIMEOUT, mentions, runs, swarm};
 
 /// Serves a page, and on port 7 responds 75 seconds after the end of a request. Connection tracking would wait for 60.
 const SERVER: &str = r#"busybox sh -c 'echo here >/tmp/index.html; httpd -h /tmp; exec nc -ll -p 7 -e sh -c "cat >/dev/null; sleep 75; echo late"'"#;
@@ -61,4 +61,40 @@ pub(super) fn lookups(lab: &Lab) -> Result<()> {
         again.text()
     );
     Ok(())
+}
+
+/// The client's engine hangs, so its switch keeps the address of a task that is gone.
+pub(super) fn reused(lab: &Lab) -> Result<()> {
+    let (cluster, address) = start(lab)?;
+    let client = ClientNetwork::of_container(lab.host(0), "client")?;
+    let page = || {
+        let get = || http::get(&format!("tcp://{address}:80"), "/", Duration::from_secs(2));
+        client.run(get).map(|it| it.text())
+    };
+    let address_of = |name: &str| {
+        let task = lab.host(1).ps(&["-q", "-f", &format!("name={name}.")])?;
+        let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+        lab.host(1).docker(&["inspect", "-f", format, &task])
+    };
+    let before = address_of("web")?;
+    lab.host(0).hang()?;
+    mentions("is down", || Ok(cluster.run("info")?.stderr))?;
+    ensure!(page()?.trim() == "here");
+    cluster.ok("service scale -d web=0")?;
+    wait::until_true("the task to end", TIMEOUT, || {
+        Ok(lab.host(1).ps(&["-q", "-f", "name=web."])?.is_empty())
+    })?;
+    let server = SERVER.replace("here", "admin");
+    cluster.ok(&format!(
+        "{CREATE} --name admin --network ov --constraint node.hostname==host2 {server}"
+    ))?;
+    runs(&cluster, "admin", "1/1")?;
+    ensure!(address_of("admin")? == before, "the address was not reused");
+    let direct = || http::get(&format!("tcp://{before}:80"), "/", Duration::from_secs(2));
+    mentions("admin", || Ok(client.run(direct)?.text()))?;
+    let wrong = page();
+    ensure!(wrong.is_err(), "the service address gives {wrong:?}");
+    lab.host(0).resume()?;
+    cluster.ok("service scale -d web=1")?;
+    mentions("here", page)
 }

@@ -63,6 +63,7 @@ pub(crate) fn suite() -> Suite {
             second_cluster::refused,
         ),
         case("a_burst_of_inspects_starves_nothing", load::inspects),
+        case("a_stale_switch_reaches_no_other_service", addresses::reused),
     ];
     let host = || HostSpec::default().flag("--live-restore=true");
     Suite::new(
