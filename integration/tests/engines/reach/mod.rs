@@ -2,7 +2,10 @@
 //! says what to do, and broken connections recover without leaving anything behind.
 
 mod doctor;
+mod manual;
+mod pages;
 mod quick_start;
+mod shell;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,7 +43,11 @@ pub(crate) fn suite() -> Suite {
         HostSpec::default().tls(),
         HostSpec::default().ssh(),
     ];
-    Suite::new("reach", Spec { hosts, keep: false }, cases())
+    Suite::new(
+        "reach",
+        Spec { hosts, keep: false },
+        cases().into_iter().chain(pages::cases()).collect(),
+    )
 }
 
 fn cases() -> Vec<Case> {

@@ -1,37 +1,26 @@
 //! Runs the commands of the README's "Five minutes" as they are written.
 
-use std::path::Path;
-use std::process::Command;
-
-use anyhow::{Context, Result, anyhow, ensure};
-use integration::client::Docker;
+use anyhow::{Context, Result, ensure};
 use integration::companion::Companion;
-use integration::lab::{self, ClientNetwork, HostSpec, Lab, Spec};
-use integration::{flotilla, images, install, wait};
+use integration::lab::Lab;
+use integration::{images, install, wait};
 use tempfile::TempDir;
 
+use super::shell::{self, Shell};
 use crate::reach::{WAIT_TIMEOUT, contains};
 
-const README: &str = include_str!("../../../../README.md");
-
-/// The commands have a fixed port, so they run in a network of their own, with a lab of their own.
 pub(crate) fn works_as_written(_: &Lab) -> Result<()> {
-    let in_own_network = || {
-        ClientNetwork::new()?.enter()?;
-        let hosts = vec![HostSpec::default().ssh(); 3];
-        let lab = Lab::start(&Spec { hosts, keep: false })?;
+    shell::with_own_lab(3, |lab| {
         lab.each(images::nginx)?;
-        follow_the_readme(&lab)
-    };
-    let outcome = std::thread::spawn(in_own_network).join();
-    outcome.unwrap_or_else(|_| Err(anyhow!("the case panicked")))
+        follow_the_readme(lab)
+    })
 }
 
 fn follow_the_readme(lab: &Lab) -> Result<()> {
     install::curl()?;
     let scratch = TempDir::new()?;
     let shell = Shell::new(lab, scratch.path())?;
-    let commands = commands();
+    let commands = shell::quick_start();
     let (serve, rest) = commands
         .split_first()
         .context("the README has no commands")?;
@@ -64,52 +53,4 @@ fn follow_the_readme(lab: &Lab) -> Result<()> {
             .contains(&lab.host(1).dns_name())
     );
     Ok(())
-}
-
-/// Returns the commands of the section, with continued lines joined.
-fn commands() -> Vec<String> {
-    let section = README
-        .split("\n## ")
-        .find(|text| text.starts_with("Five minutes"));
-    let section = section.unwrap_or_default().replace("\\\n", "");
-    let commands = section.lines().filter_map(|line| line.strip_prefix("$ "));
-    commands.map(str::to_owned).collect()
-}
-
-/// A user's shell that has `flotilla`, `docker` and `ssh`, and no Docker settings.
-struct Shell<'a> {
-    docker: Docker,
-    path: String,
-    /// Replaces `/tmp`.
-    scratch: &'a Path,
-}
-
-impl<'a> Shell<'a> {
-    fn new(lab: &Lab, scratch: &'a Path) -> Result<Self> {
-        let programs = scratch.join("bin");
-        std::fs::create_dir(&programs)?;
-        std::os::unix::fs::symlink(flotilla::binary()?, programs.join("flotilla"))?;
-        let path = format!("{}:{}", programs.display(), lab.ssh()?.path().display());
-        let docker = Docker::new("")?;
-        Ok(Self {
-            docker,
-            path,
-            scratch,
-        })
-    }
-
-    fn command(&self, line: &str) -> Result<Command> {
-        let line = line.replace("/tmp/", &format!("{}/", self.scratch.display()));
-        let mut command = Command::new("env");
-        self.docker.point(&mut command)?;
-        command
-            .arg("--unset=DOCKER_HOST")
-            .args(lab::with_name_server());
-        command.args(["sh", "-c", &format!("PATH={}:$PATH; {line}", self.path)]);
-        Ok(command)
-    }
-
-    fn run(&self, line: &str) -> Result<String> {
-        self.docker.finish(&mut self.command(line)?, b"")?.ok()
-    }
 }
