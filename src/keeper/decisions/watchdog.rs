@@ -80,8 +80,10 @@ impl Watchdog {
             MAX_SILENT_POLLS
         };
         match self.silent_polls >= limit {
+            // Even if it was leaving, because its successor cannot start until it has.
             true => Actions {
                 kill: true,
+                fence: self.last.leases.keys().cloned().collect(),
                 ..self.on_exit()
             },
             false => self.thaw_overdue(now),
@@ -158,6 +160,19 @@ mod tests {
             watchdog.on_exit().fence
         });
         assert_eq!(fenced, [vec!["data".to_owned()], vec![]]);
+    }
+
+    #[test]
+    fn a_keeper_that_hangs_while_it_leaves_is_fenced() {
+        let (mut watchdog, leases) = (Watchdog::default(), [("data".to_owned(), at(0))].into());
+        let heartbeat = Heartbeat {
+            leases,
+            is_leaving: true,
+            ..Heartbeat::default()
+        };
+        watchdog.on_heartbeat(heartbeat, at(0));
+        watchdog.on_silence(at(1));
+        assert_eq!(watchdog.on_silence(at(2)).fence, ["data"]);
     }
 
     #[test]
