@@ -1,6 +1,7 @@
 //! Nodes: registration, engine connections and failure detection.
 
 mod addresses;
+mod claims;
 mod cold_boot;
 mod confirmed_loss;
 mod endpoints;

@@ -22,6 +22,7 @@ use jiff::Timestamp;
 use tokio::sync::MutexGuard;
 
 use super::Nodes;
+use super::claims::{CLAIM_TIMEOUT, LATE_CLAIM_TIMEOUT, Obstacle};
 use crate::Error;
 
 /// Timeout for the nodes to stop sending connections to one that is about to shut down.
@@ -32,29 +33,10 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting manager waits for the first lists of its engines.
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the managers of another cluster get to show that an engine is theirs.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for an engine that has just begun to respond. They may have yet to reconnect.
-const LATE_CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a removal waits for the nodes to report on held volumes.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the node of a volume that is about to lose its standby.
 const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why an engine cannot join.
-#[derive(Debug, thiserror::Error)]
-enum Obstacle {
-    #[error("{0}")]
-    Unreachable(String),
-    #[error("cannot check whether another cluster manages it: {0}")]
-    Unchecked(flotilla_engine::Error),
-    #[error(
-        "another Flotilla cluster manages it. To join that cluster, start this manager with --join, --token and an empty \
-         data directory. To take the host over, run `flotilla node rm --force` for it in that cluster or stop that \
-         cluster's managers for good, and then run `flotilla node add {0}`"
-    )]
-    Managed(String),
-}
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
@@ -455,25 +437,6 @@ impl Nodes {
         match joined.is_ok() || is_final {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
-        }
-    }
-
-    /// Returns the facts of a new engine, unless another cluster manages it or that cannot be checked.
-    async fn unless_managed(
-        &self,
-        member: &Member,
-        engine: Contact,
-        patience: Duration,
-    ) -> Result<Facts, Obstacle> {
-        // Another check would remove this one's claim.
-        let _checking = self.claims.lock(engine.facts.engine_id.clone()).await;
-        match engine
-            .is_managed_by_another(self.core.settings.cluster, patience)
-            .await
-        {
-            Ok(false) => Ok(engine.facts),
-            Ok(true) => Err(Obstacle::Managed(member.endpoint.shown())),
-            Err(error) => Err(Obstacle::Unchecked(error)),
         }
     }
 
