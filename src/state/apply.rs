@@ -42,7 +42,6 @@ impl Cluster {
                         settings,
                         feature_level,
                         at: self.now,
-                        monotonic_at: None,
                     });
                     Ok(Change::Initialised(cluster))
                 }

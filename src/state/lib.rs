@@ -141,6 +141,8 @@ pub struct Cluster {
     superseded_volumes: OrdSet<(NodeId, String)>,
     /// In a recovered state, the volumes whose standby copies it knows: those that had one, and those found since.
     recovered_volumes: Option<OrdSet<String>>,
+    /// The pairings made since the recovery. Their values cannot tell, because earlier managers had other clocks.
+    pairings_since_recovery: OrdSet<u64>,
     /// Rescheduled containers that their former nodes keep.
     replaced: OrdMap<(NodeId, RequestId), Replaced>,
     /// Volumes that engines may have created for creates that were abandoned.
@@ -207,9 +209,6 @@ struct Initialisation {
     /// The start of this log. Anything older is known from the engines only.
     #[serde(default)]
     at: Timestamp,
-    /// The [monotonic time](Cluster::monotonic_time) at that start, if it differs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    monotonic_at: Option<Timestamp>,
 }
 
 impl Cluster {

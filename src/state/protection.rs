@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::deferred::DeferredJob;
-use crate::{Change, Cluster, Refusal, VOLUME_RECOVERY};
+use crate::{Change, Cluster, Refusal, VOLUME_RECOVERY, volume_holds};
 
 /// A change to a volume's [`Protection`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,8 +142,12 @@ pub fn repository(cluster: &Cluster) -> Option<&BackupRepository> {
 pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) -> Change {
     if let Some(volume) = cluster.volume(Realm::DEFAULT, &name) {
         let mut volume = Volume::clone(volume);
-        let primary = volume.primary();
+        let pairing = |it: &Volume| it.protection.standby.map(|it| it.pairing);
+        let (primary, before) = (volume.primary(), pairing(&volume));
         apply(cluster, primary, &mut volume.protection, step);
+        if volume_holds::was_recovered(cluster) && pairing(&volume) != before {
+            cluster.pairings_since_recovery.extend(pairing(&volume));
+        }
         cluster.put_volume(volume);
     }
     Change::Volume(name)

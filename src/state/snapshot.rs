@@ -59,6 +59,8 @@ struct SnapshotRef<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     recovered_volumes: Option<Vec<&'a String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    pairings_since_recovery: Vec<&'a u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<&'a Replaced>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     watched_volumes: Vec<(&'a (NodeId, String), &'a VolumeWatch)>,
@@ -111,6 +113,8 @@ struct Snapshot {
     #[serde(default)]
     recovered_volumes: Option<Vec<String>>,
     #[serde(default)]
+    pairings_since_recovery: Vec<u64>,
+    #[serde(default)]
     replaced: Vec<Replaced>,
     #[serde(default)]
     watched_volumes: Vec<((NodeId, String), VolumeWatch)>,
@@ -149,8 +153,6 @@ impl Cluster {
     pub fn begin_log_at(&mut self, at: Timestamp) {
         if let Some(initialisation) = &mut self.initialisation {
             initialisation.at = at;
-            let monotonic = self.now.max(at).checked_add(self.rewound);
-            initialisation.monotonic_at = monotonic.ok().filter(|it| *it != at);
         }
     }
 
@@ -222,6 +224,7 @@ impl Cluster {
             deferred: read.deferred.into_iter().collect(),
             superseded_volumes: read.superseded_volumes.into_iter().collect(),
             recovered_volumes: read.recovered_volumes.map(FromIterator::from_iter),
+            pairings_since_recovery: read.pairings_since_recovery.into_iter().collect(),
             replaced: read
                 .replaced
                 .into_iter()
@@ -293,6 +296,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         deferred: cluster.deferred.iter().collect(),
         superseded_volumes: cluster.superseded_volumes.iter().collect(),
         recovered_volumes: cluster.recovered_volumes.as_ref().map(Vec::from_iter),
+        pairings_since_recovery: cluster.pairings_since_recovery.iter().collect(),
         replaced: cluster.replaced.values().collect(),
         watched_volumes: cluster.watched_volumes.iter().collect(),
         retired: cluster

@@ -89,6 +89,7 @@ pub fn hold_recovered(cluster: &mut Cluster) {
     let known = protection::volumes(cluster).filter(|it| has_copies(&it.protection));
     let known = known.map(|it| it.spec.name.clone());
     cluster.recovered_volumes = Some(known.collect());
+    cluster.pairings_since_recovery.clear();
     let mut names = volume_moves::abandon_all(cluster);
     names.extend(protection::volumes(cluster).map(|it| it.spec.name.clone()));
     let sources = cluster
@@ -141,18 +142,8 @@ pub fn is_of_forgotten_original(cluster: &Cluster, name: &str, pairing: u64) -> 
             && is_before_log(cluster, pairing))
 }
 
-/// Pairings that are made in one moment count up from its time.
-const PAIRING_SLACK_MICROS: i64 = 1_000_000;
-
 fn is_before_log(cluster: &Cluster, pairing: u64) -> bool {
-    let began = cluster
-        .initialisation
-        .as_ref()
-        .and_then(|it| it.monotonic_at);
-    let began = began.unwrap_or_else(|| cluster.log_started_at());
-    // A pairing from the future was made under an earlier manager's clock.
-    let latest = cluster.monotonic_time().max(began).as_microsecond() + PAIRING_SLACK_MICROS;
-    !i64::try_from(pairing).is_ok_and(|it| (began.as_microsecond()..=latest).contains(&it))
+    !cluster.pairings_since_recovery.contains(&pairing)
 }
 
 pub(super) fn hold_unknown(cluster: &mut Cluster, name: String) -> Change {

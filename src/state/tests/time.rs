@@ -1,9 +1,9 @@
 //! A clock that is set harms no backup and no copy.
 
-use super::protection::{replicated, step};
+use super::protection::{replicated, standby, step};
 use super::*;
 use crate::protection::ProtectionStep;
-use crate::volume_holds::{hold_recovered, is_unknown};
+use crate::volume_holds::{Whereabouts, hold_recovered, is_unknown};
 
 fn set_time(world: &mut World, to: i64) {
     let (from, to) = (second(world.now), second(to));
@@ -33,11 +33,20 @@ fn backups_continue_their_history_after_the_clock_is_set_back() {
 #[test]
 fn restored_managers_keep_a_copy_that_was_paired_under_another_clock() {
     let mut world = replicated();
-    world.now = 10_000;
-    set_time(&mut world, 10_000);
-    set_time(&mut world, 1000);
+    let set_standby = |world: &mut World, number| {
+        let (previous, node) = (Some(standby(world).pairing), Some(node(number)));
+        world.ok(step("data", ProtectionStep::SetStandby { previous, node }));
+        standby(world).pairing
+    };
+    let old = set_standby(&mut world, 2);
     hold_recovered(&mut world.cluster);
-    world.cluster.begin_log_at(second(1100));
-    let is_kept = |seconds: u64| is_unknown(&world.cluster, "other", seconds * 1_000_000);
-    assert_eq!([10_050, 10_100, 99_000].map(is_kept), [true, false, true]);
+    let found = Whereabouts::on(node(1));
+    let name = "data".to_owned();
+    world.ok(Command::LocateVolume { name, found });
+    // The former managers' clock was an hour ahead, and the time of their pairing has come.
+    let ahead = old + 3_600_000_000;
+    world.now += 7200;
+    let new = set_standby(&mut world, 2);
+    let is_kept = |pairing| is_unknown(&world.cluster, "other", pairing);
+    assert_eq!([old, ahead, new].map(is_kept), [true, true, false]);
 }

@@ -1,12 +1,9 @@
 //! Standby copies that may be all that is left of a volume.
 
-use flotilla_state::volume_holds::hold_recovered;
+use flotilla_state::volume_holds::{Whereabouts, hold_recovered};
 use serde_json::json;
 
 use super::*;
-
-/// A pairing that restored managers have made, whose log begins at second 2³².
-const AFTER_RESTORE: u64 = (1 << 32) * 1_000_000;
 
 fn remove(name: &str) -> Command {
     let (name, on, due) = (name.to_owned(), None, Vec::new());
@@ -62,15 +59,21 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     let mut statuses = report(&world, |_| {});
     let listed = &mut statuses.get_mut(&node(2)).unwrap().copies;
     let old = listed["data"].clone();
+    hold_recovered(&mut world.cluster);
+    let (name, found) = ("data".to_owned(), Whereabouts::on(node(1)));
+    world.apply(Command::LocateVolume { name, found });
+    let step = ProtectionStep::SetStandby {
+        previous: Some(old.pairing),
+        node: Some(node(3)),
+    };
+    let name = "data".to_owned();
+    world.apply(Command::ProtectVolume { name, step });
+    let after_restore = volume(&world).protection.standby.unwrap().pairing;
     let new = CopyStatus {
-        pairing: AFTER_RESTORE,
+        pairing: after_restore,
         ..old.clone()
     };
     listed.extend([("unknown".to_owned(), old), ("removed".to_owned(), new)]);
-    world
-        .cluster
-        .begin_log_at(Timestamp::from_second(1 << 32).unwrap());
-    hold_recovered(&mut world.cluster);
     world.apply(remove("data"));
     for number in 1..=3 {
         world.lists_volumes(number, &json!([]));
@@ -94,7 +97,7 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     newer
         .copies
         .values_mut()
-        .for_each(|it| it.pairing = AFTER_RESTORE);
+        .for_each(|it| it.pairing = after_restore);
     both.insert(node(3), newer);
     let chosen = world.view(|view| whereabouts::last_copy(view, &both, "unknown").map(|it| it.0));
     assert_eq!(chosen, Some(node(2)));
@@ -130,9 +133,6 @@ fn a_forgotten_copy_stays_until_its_original_is_recognised() {
             is_created,
         });
         world.lists_volumes(1, &json!([{"Name": "data", "Driver": "local"}]));
-        world
-            .cluster
-            .begin_log_at(Timestamp::from_second(1 << 32).unwrap());
         hold_recovered(&mut world.cluster);
         if is_given_up {
             let overrides = [("com.flotilla.replica".to_owned(), "off".to_owned())].into();
