@@ -142,7 +142,10 @@ impl Agent for Keeper {
 
     /// Exits, which releases the lock and the port. The engine restarts the container, and it then stays idle.
     fn retire(&mut self) {
-        if let Some(context) = self.context.get() {
+        if self.configuration.lock().fences_handover {
+            // The successor may fail before it takes over the leases.
+            self.terminate();
+        } else if let Some(context) = self.context.get() {
             context.host.freezer.announce_exit();
             leave(context, true);
         }

@@ -28,7 +28,7 @@ pub struct Heartbeat {
     pub pauses: BTreeMap<PathBuf, Duration>,
     /// When the lease of each volume expires, unless it has.
     pub leases: BTreeMap<String, Duration>,
-    /// The keeper exits, and has a successor, or its node has left the cluster.
+    /// The keeper exits, and its successor may be too old to end a fence.
     pub is_leaving: bool,
 }
 

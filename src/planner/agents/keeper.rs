@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_model::{Hold, NodeId};
-use flotilla_state::{protection, superseded, volume_holds};
+use flotilla_state::{VOLUME_RECOVERY, protection, superseded, volume_holds};
 use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
 
@@ -85,6 +85,7 @@ pub fn plan(
     }
     let complete = |(node, mut own): (NodeId, Configuration)| {
         (own.cluster, own.node) = (view.settings.cluster.to_string(), node.to_string());
+        own.fences_handover = view.cluster.feature_level() >= VOLUME_RECOVERY;
         own.unconfirmed.clone_from(&unconfirmed);
         // A container that is started again might write to outdated data.
         own.boot = statuses

@@ -69,6 +69,10 @@ pub struct Configuration {
     /// The volumes whose directories it records at once, and reports in [`Status::inspected`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub inspected: BTreeSet<String>,
+    /// It leaves its writers fenced for its successor. Set once no manager can start one of version 0.3.0, which would
+    /// never thaw them.
+    #[serde(default)]
+    pub fences_handover: bool,
     /// The keeper has it from its disk, so the leader may have cancelled its jobs long ago.
     #[serde(skip)]
     pub is_stored: bool,
