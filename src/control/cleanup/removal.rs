@@ -3,7 +3,9 @@
 use flotilla_engine::{Host, Removal};
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_planner::reconcile::is_removed_unbound;
-use flotilla_state::{Cause, DeferredJob, Tombstone, cancelled_moves};
+use flotilla_planner::view::volumes::moved_away;
+use flotilla_state::{Cause, Command, DeferredJob, Tombstone, cancelled_moves};
+use http::StatusCode;
 
 use super::Cleanup;
 use crate::engine_calls::{REMOVAL_TIMEOUT, stop};
@@ -48,6 +50,9 @@ impl Cleanup {
         };
         match tombstone.container.or_else(|| self.find_unbound(tombstone)) {
             Some(container) => {
+                if self.remove_stopped_by_move(host, container).await? {
+                    return Ok(());
+                }
                 // A container whose replacement has been running for a while needs no graceful stop.
                 let is_moving = cluster.replacement_of(container).is_some();
                 let is_graceful = is_moving && cluster.is_ready(tombstone.node);
@@ -63,6 +68,40 @@ impl Cleanup {
             }
             None => Ok(()),
         }
+    }
+
+    /// Removes a container whose volumes have moved, and returns true if that is done. If it has started after the move's
+    /// last check, as by a request that was delayed, its writes are missing from the new node. Its volumes are then kept.
+    async fn remove_stopped_by_move(
+        &self,
+        host: &Host,
+        container: ContainerId,
+    ) -> Result<bool, JobError> {
+        let (node, names) = (
+            host.info.id,
+            self.core.view(|view| moved_away(view, container)),
+        );
+        if names.is_empty() {
+            return Ok(false);
+        }
+        match self.remove_container(host, container, false).await {
+            Err(JobError::Engine(error)) if error.has_status(StatusCode::CONFLICT) => {}
+            removed => return removed.map(|()| true),
+        }
+        tracing::warn!(
+            %container, node = %host.info.name, volumes = ?names,
+            "a container has started after its volumes were moved; keeping their former copies as superseded"
+        );
+        let supersede = Command::SupersedeVolumes {
+            node,
+            names: names.clone(),
+        };
+        self.core.commit(supersede).await?;
+        for name in names {
+            let removal = DeferredJob::RemoveVolume { name };
+            self.core.finish_deferred(node, removal).await?;
+        }
+        Ok(false)
     }
 
     /// Finds the container of a create that was abandoned, with an unknown outcome, while its node was down.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::inventory::Node;
-use flotilla_model::{LOCAL_DRIVER, NodeId, Placement, Realm, VolumeKind, VolumeSpec};
+use flotilla_model::{ContainerId, LOCAL_DRIVER, NodeId, Placement, Realm, VolumeKind, VolumeSpec};
 use flotilla_state::{deferred, stray_volumes, superseded, volume_moves};
 
 use super::View;
@@ -24,6 +24,18 @@ pub fn volume_holders<'a>(view: &'a View<'a>, name: &str) -> Vec<&'a Arc<Node>> 
     let mut nodes = view.inventory.nodes_by_name();
     nodes.retain(is_match);
     nodes
+}
+
+/// Returns the volumes that a container mounts, and that its node is to remove because they have moved.
+pub fn moved_away(view: &View<'_>, container: ContainerId) -> Vec<String> {
+    let Some(container) = view.inventory.get(&container) else {
+        return Vec::new();
+    };
+    let node = container.host.id;
+    let has_moved = |name: &&str| volume_moves::last_move_from(view.cluster, node, name).is_some();
+    let due = deferred::deferred_volumes_on(view.cluster, node);
+    let mounted = due.filter(|name| container.mounts(name));
+    mounted.filter(has_moved).map(str::to_owned).collect()
 }
 
 /// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a
