@@ -70,6 +70,26 @@ pub(crate) fn unmounted_disk(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// The new node's keeper must know the directory from the moment that the move is done.
+pub(crate) fn replaced_after_move(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    let standby = wait_for_copy(&manager, "data")?.standby;
+    let is_second = standby.as_deref() == Some("host2");
+    let target = lab.host(if is_second { 2 } else { 1 });
+    let moving = format!("volume move data {}", target.name());
+    cluster.flotilla(&moving)?.ok()?;
+    target.shell("cd /var/lib/docker/volumes/data && mv _data disk && mkdir _data")?;
+    wait_for(&manager, "data", "the advice", |it| {
+        it.problems.concat().contains("not mounted")
+    })?;
+    target.shell("cd /var/lib/docker/volumes/data && rmdir _data && mv disk _data")?;
+    wait_for_copy(&manager, "data")?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == expected);
+    Ok(())
+}
+
 /// The kernel reports a failed write only to the first process that syncs the file.
 pub(crate) fn writeback_error(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let host = lab.host(0);

@@ -64,6 +64,10 @@ pub(crate) fn suite() -> Suite {
         ),
         cluster_case("a_damaged_standby_is_repaired", damage::standby),
         cluster_case("an_unmounted_disk_replaces_no_copy", damage::unmounted_disk),
+        cluster_case(
+            "a_directory_replaced_after_a_move_is_noticed",
+            damage::replaced_after_move,
+        ),
         cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
         cluster_case("prunes_keep_protected_data", damage::prunes),
         cluster_case(

@@ -36,6 +36,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::wait::either;
 use flotilla_state::protection::{self, ProtectionStep};
 use flotilla_state::{Cluster, Command, MoveReason, volume_moves};
+use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
 
@@ -52,6 +53,8 @@ use helper::{Access, in_time};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a move waits for client changes to its containers.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the stopped containers wait for the keeper of the target node.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of rounds in which containers are restarted, since they may depend on each other.
 const START_ROUNDS: usize = 5;
 
@@ -112,12 +115,7 @@ impl Rescheduler {
         Box::pin(async move {
             let departure = self.plan_volume_move(input).await?;
             self.prepare_volume_move(input, &departure, caller).await?;
-            let (cluster, mut protected) = (self.core.cluster(), departure.volumes);
-            protected.retain(|name| {
-                cluster
-                    .volume(Realm::DEFAULT, name)
-                    .is_some_and(|it| it.is_protected())
-            });
+            let protected = protected(&self.core.cluster(), departure.volumes);
             self.core
                 .settle_volumes(&*self.host_of(input.from)?, protected)
                 .await?;
@@ -337,6 +335,14 @@ impl Rescheduler {
             brought.map_err(|error| error.to_string())
         };
         self.unless_aborted(moving.id, bringing).await?;
+        // The target's keeper starts while the containers still run, and stays until the move is over.
+        let is_protected = !protected(&self.core.cluster(), moving.volumes.clone()).is_empty();
+        let no_work = Job::Settle(BTreeSet::new());
+        let keeper = is_protected.then(|| self.core.start_on_keeper(term, moving.to, no_work));
+        if let Some(Ok(keeper)) = &keeper {
+            let started = keeper.outcome().map(|_| Ok(()));
+            self.unless_aborted(moving.id, started).await?;
+        }
         // Not cancelled by an abort: the engine would finish the stop anyway, and cannot restart the container before
         // then.
         let users = self.stop_users(moving, from).await?;
@@ -364,6 +370,7 @@ impl Rescheduler {
         if !rest.volumes.is_empty() {
             self.copy_archives(&rest, [from, to], progress).await?;
         }
+        self.record_directories(term, &rest).await;
         to.reread(ListKind::Volumes).await;
         // A start from before the move may still be in progress, so this precedes the last check.
         let until_unchanged = self.until_unchanged(term, moving);
@@ -381,6 +388,25 @@ impl Rescheduler {
         }
         let switched = self.switch_over(term, moving, &flushed).await;
         switched.map_err(|error| error.to_string())
+    }
+
+    /// Has the target's keeper record the directories of the protected volumes before they are used, so that it notices
+    /// if one is replaced. A keeper that fails does not prevent the move.
+    async fn record_directories(&self, term: &Term, moving: &VolumeMove) {
+        let protected = protected(&self.core.cluster(), moving.volumes.clone());
+        if protected.is_empty() {
+            return;
+        }
+        let job = self
+            .core
+            .run_on_keeper(term, moving.to, Job::Settle(protected));
+        let outcome = tokio::time::timeout(KEEPER_TIMEOUT, job).await;
+        if !matches!(outcome, Ok(Ok(_))) {
+            tracing::warn!(
+                ?outcome,
+                "the new node's keeper has not checked the moved volumes"
+            );
+        }
     }
 
     /// Sends the last changes of the volumes whose standby is the destination, and verifies their copies. Returns those
@@ -644,4 +670,10 @@ impl Rescheduler {
         let copying = copying.filter(|one| Some(one.id) != except);
         copying.map(|one| one.id.to_string()).collect()
     }
+}
+
+/// Returns those of the volumes that have a standby or backups.
+fn protected(cluster: &Cluster, mut names: BTreeSet<String>) -> BTreeSet<String> {
+    names.retain(|name| (cluster.volume(Realm::DEFAULT, name)).is_some_and(|it| it.is_protected()));
+    names
 }
