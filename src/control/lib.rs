@@ -59,6 +59,7 @@ pub use crate::images::moved_tags::TagMove;
 pub use crate::leader::Core;
 pub use crate::leader::Log;
 pub use crate::leader::in_progress::{InProgress, Mark};
+pub use crate::leader::leader_time::TIME_PATH;
 pub use crate::leader::leadership::Leadership;
 pub use crate::leader::peers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, as_forwarded};
 pub use crate::leader::shared_reads::READS_PATH;

@@ -119,6 +119,8 @@ pub struct Cluster {
     now: Timestamp,
     /// By how much the time was set back.
     rewound: jiff::SignedDuration,
+    /// The sum of all shifts of the time.
+    shifted: jiff::SignedDuration,
     nodes: OrdMap<NodeId, Arc<Node>>,
     placements: OrdMap<RequestId, Arc<Placement>>,
     networks: OrdMap<NetworkId, Arc<Network>>,

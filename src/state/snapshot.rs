@@ -81,6 +81,8 @@ struct SnapshotRef<'a> {
     join_generation: u64,
     #[serde(skip_serializing_if = "jiff::SignedDuration::is_zero")]
     rewound: jiff::SignedDuration,
+    #[serde(skip_serializing_if = "jiff::SignedDuration::is_zero")]
+    shifted: jiff::SignedDuration,
     services: ServiceRecords,
 }
 
@@ -139,6 +141,8 @@ struct Snapshot {
     #[serde(default)]
     rewound: jiff::SignedDuration,
     #[serde(default)]
+    shifted: jiff::SignedDuration,
+    #[serde(default)]
     services: ServiceRecords,
 }
 
@@ -191,6 +195,7 @@ impl Cluster {
             initialisation: read.initialisation,
             now: read.now,
             rewound: read.rewound,
+            shifted: read.shifted,
             nodes: read
                 .nodes
                 .into_iter()
@@ -281,6 +286,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         initialisation: &cluster.initialisation,
         now: cluster.now,
         rewound: cluster.rewound,
+        shifted: cluster.shifted,
         nodes: cluster.nodes.values().map(Arc::as_ref).collect(),
         placements: cluster.placements.values().map(Arc::as_ref).collect(),
         networks: cluster.networks.values().map(Arc::as_ref).collect(),

@@ -19,12 +19,18 @@ impl Cluster {
     pub fn monotonic_time(&self) -> Timestamp {
         self.now.checked_add(self.rewound).unwrap_or(self.now)
     }
+
+    /// Returns by how much the time was set forward in total. It is negative if it was set back.
+    pub const fn time_shifted(&self) -> SignedDuration {
+        self.shifted
+    }
 }
 
 /// Declares that the time that was `from` is now called `to`. No earlier command may be later than `from`.
 pub(super) fn set(cluster: &mut Cluster, from: Timestamp, to: Timestamp) -> Change {
     let by = to.duration_since(from);
     cluster.rewound = (cluster.rewound - by).max(SignedDuration::ZERO);
+    cluster.shifted = cluster.shifted.saturating_add(by);
     cluster.now = to;
     shift_delays(cluster, by);
     rewind_schedules(cluster, to);

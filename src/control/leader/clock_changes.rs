@@ -52,13 +52,14 @@ impl Core {
                     jumped = None;
                 }
             }
-            if leads {
+            // A new leader has no term until it has adopted the time.
+            if leads && !self.term().log.is_over() {
                 self.rewind_to_own_clock().await;
+                self.record_own_time();
             }
-            let ahead = match self.leader() {
-                Leader::Me => None,
-                leader => self.compare_clocks(leader != Leader::Nobody),
-            };
+            let ahead = self
+                .ahead_of_leader()
+                .filter(|_| self.leader() != Leader::Me);
             if let Some(ahead) = ahead.filter(|_| !was_skewed) {
                 let seconds_ahead = ahead.as_secs();
                 tracing::warn!(
@@ -73,7 +74,7 @@ impl Core {
     /// Moves the stored times to the clock of this manager, which has just been elected. That must be its first command.
     /// Returns false if it is still to be done.
     pub(crate) async fn adopt_time(&self, raft_term: u64) -> bool {
-        let ahead = self.compare_clocks(false);
+        let ahead = self.ahead_of_leader();
         if let Some(ahead) = ahead.filter(|_| self.cluster().feature_level() >= TIME_CHANGES) {
             let (term, to) = (
                 Term::new(self.store.clone(), Some(raft_term), &self.metrics),
@@ -92,7 +93,7 @@ impl Core {
                 "this manager's clock differs from the last leader's; the cluster follows it"
             );
         }
-        *self.leader_clock.lock() = Default::default();
+        self.record_own_time();
         true
     }
 
@@ -103,17 +104,9 @@ impl Core {
             .unwrap_or(now)
     }
 
-    /// Returns by how much this manager's clock is ahead of the leader's.
-    fn compare_clocks(&self, has_leader: bool) -> Option<SignedDuration> {
-        let mut known = self.leader_clock.lock();
-        known.observe(self.cluster().now(), clock::now(), has_leader);
-        known.ahead()
-    }
-
     /// Follows a jump, with the times that are kept in memory.
     fn accept_jump(&self, by: SignedDuration) {
         clock::accept(by);
-        self.leader_clock.lock().shift(by);
         self.fleet.shift_times(by);
     }
 

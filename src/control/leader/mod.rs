@@ -10,6 +10,7 @@ mod failed_tasks;
 mod history;
 pub(crate) mod in_progress;
 mod join_tokens;
+pub(crate) mod leader_time;
 pub(crate) mod leadership;
 pub(crate) mod log;
 mod monitoring;

@@ -165,6 +165,8 @@ impl Manager {
             let following = Arc::clone(&self.core).follow_reads();
             tasks.spawn_until_stopped(info_span!("shared reads"), following);
             tasks.spawn_until_stopped(info_span!("clock"), Arc::clone(&self.core).follow_clock());
+            let reading = Arc::clone(&self.core).follow_leaders_time();
+            tasks.spawn_until_stopped(info_span!("leader's clock"), reading);
             let watching = Arc::clone(&self.networks).watch_networks();
             tasks.spawn_until_stopped(info_span!("networks"), watching);
             tasks.spawn_until_stopped(info_span!("agents"), Arc::clone(&self.agents).watch());
