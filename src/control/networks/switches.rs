@@ -150,9 +150,12 @@ impl Networks {
                     self.core.view(|view| updates.retain(|switch| view.inventory.switches.contains(switch)));
                 }
                 Some((one, known)) = in_progress.next() => {
+                    // A switch that only needs a higher revision gets it before anyone stops waiting for the update.
+                    let is_ahead = known.is_some_and(|it| it.revision > one.configuration.revision);
                     match updates.end(one.switch, known) {
                         Next::Idle => {}
                         Next::SendAgain => term.switches.add(one.network),
+                        Next::RetryLater if is_ahead => term.switches.add(one.network),
                         Next::RetryLater => retry(one.network),
                     }
                     term.switches.end(one.network);
