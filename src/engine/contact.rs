@@ -35,11 +35,11 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// Returns true if a manager of another cluster watches the engine. It gets `patience` to show that.
+    /// Returns true if a manager of another cluster watches the engine. It gets `timeout` to show that.
     pub fn is_managed_by_another(
         &self,
         cluster: ClusterId,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'_, Result<bool, Error>> {
         Box::pin(async move {
             let cluster = cluster.to_string();
@@ -51,7 +51,7 @@ impl Contact {
             let body = json!({"Name": name}).to_string().into();
             let create = EngineCall::post("/volumes/create", Some(body));
             self.checked(create).await?;
-            let is_removed = self.is_removed(&target, patience).await;
+            let is_removed = self.is_removed(&target, timeout).await;
             // A claim that stays behind is hidden, and does no harm.
             let _ = self.call(EngineCall::delete(target)).await;
             is_removed
@@ -95,8 +95,8 @@ impl Contact {
         Ok(list.elements().any(is_wanted))
     }
 
-    async fn is_removed(&self, volume: &str, patience: Duration) -> Result<bool, Error> {
-        let deadline = clock::deadline(patience);
+    async fn is_removed(&self, volume: &str, timeout: Duration) -> Result<bool, Error> {
+        let deadline = clock::deadline(timeout);
         while clock::instant() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
             let reply = self.call(EngineCall::get(volume)).await?;

@@ -54,13 +54,13 @@ impl Throttle {
         self.run(permit, pin!(work)).await
     }
 
-    /// Like [`Self::take`]. Returns `None` if no permit is free within `patience`.
+    /// Like [`Self::take`]. Returns `None` if no permit is free within `timeout`.
     pub(crate) async fn take_within<F: Future + Unpin>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         work: F,
     ) -> Option<F::Output> {
-        let permit = tokio::time::timeout(patience, self.permits.acquire())
+        let permit = tokio::time::timeout(timeout, self.permits.acquire())
             .await
             .ok()?;
         Some(self.run(permit.ok(), work).await)

@@ -34,12 +34,12 @@ impl Nodes {
         &self,
         member: &Member,
         engine: Contact,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Facts, Obstacle> {
         // Another check would remove this one's claim.
         let _checking = self.claims.lock(engine.facts.engine_id.clone()).await;
         match engine
-            .is_managed_by_another(self.core.settings.cluster, patience)
+            .is_managed_by_another(self.core.settings.cluster, timeout)
             .await
         {
             Ok(false) => Ok(engine.facts),

@@ -393,12 +393,12 @@ impl Nodes {
 
     async fn retry_registration(self: Arc<Self>, member: Member) {
         // The first contact may only have been slow.
-        let mut patience = CLAIM_TIMEOUT;
+        let mut timeout = CLAIM_TIMEOUT;
         loop {
             tokio::time::sleep(CONNECT_INTERVAL).await;
-            let patience = std::mem::replace(&mut patience, LATE_CLAIM_TIMEOUT);
+            let timeout = std::mem::replace(&mut timeout, LATE_CLAIM_TIMEOUT);
             let contacted = match self.contact_engine(&member).await {
-                Ok(engine) => self.unless_managed(&member, engine, patience).await,
+                Ok(engine) => self.unless_managed(&member, engine, timeout).await,
                 Err(reason) => Err(Obstacle::Unreachable(reason)),
             };
             if self.try_join(&member, contacted).await.is_break() {
