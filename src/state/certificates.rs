@@ -124,8 +124,10 @@ pub(super) fn record_certificate(
         .certificates()
         .filter_map(|it| it.access.issuer)
         .collect();
+    // A clock that has jumped forward may be set back, and a forgotten certificate would stay invalid.
+    let retention = KEPT_AFTER_EXPIRY.saturating_add(cluster.shifted.max(SignedDuration::ZERO));
     let is_old = |known: &ClientCertificate| {
-        now.duration_since(known.expires) >= KEPT_AFTER_EXPIRY && !issuers.contains(&known.serial)
+        now.duration_since(known.expires) >= retention && !issuers.contains(&known.serial)
     };
     let all = cluster.certificates.values();
     let old: Vec<_> = all.filter(|c| is_old(c)).map(|c| c.serial).collect();

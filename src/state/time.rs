@@ -45,6 +45,7 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
         node.maintained_until
             .iter_mut()
             .chain([&mut node.since])
+            .chain(node.keys.values_mut().map(|it| &mut it.since))
             .for_each(shift);
         cluster.put_node(node);
     }

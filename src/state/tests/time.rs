@@ -1,5 +1,6 @@
 //! A clock that is set harms no backup and no copy.
 
+use super::certificates::record;
 use super::protection::{replicated, standby, step};
 use super::*;
 use crate::protection::ProtectionStep;
@@ -49,4 +50,14 @@ fn restored_managers_keep_a_copy_that_was_paired_under_another_clock() {
     let new = set_standby(&mut world, 2);
     let is_kept = |pairing| is_unknown(&world.cluster, "other", pairing);
     assert_eq!([old, ahead, new].map(is_kept), [true, true, false]);
+}
+
+#[test]
+fn certificates_outlast_a_clock_that_is_a_year_ahead() {
+    const YEAR: i64 = 365 * 24 * 3600;
+    let mut world = replicated();
+    world.ok(record(1, "ci", YEAR / 2));
+    set_time(&mut world, YEAR);
+    world.ok(record(2, "admin", 2 * YEAR));
+    assert_eq!(world.cluster.certificates().count(), 2);
 }
