@@ -1,5 +1,6 @@
 //! Moves of tasks: their order, exclusive services, cancelled failovers and the return to a recovered node.
 
+use super::events::Event;
 use super::*;
 use crate::view::services;
 
