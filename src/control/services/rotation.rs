@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::file_spec::FileSpec;
+use api_compat::swarm::task_files::TaskFile;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
 use flotilla_model::{Caller, FileId, Key, Placement, RequestId, ServiceFile, ServiceId, Task};
@@ -121,15 +122,23 @@ impl Services {
         check_has_file(&cluster, task, new.id)?;
         let host = self.core.fleet.host(&placement.node);
         let host = host.ok_or_else(|| Error::Conflict("its node is not connected".to_owned()))?;
-        let upload = self
-            .upload(&known, placement.node, |file| {
-                may_change(&cluster, new, file)
-            })
-            .await?;
-        upload
-            .replace(&host, id, &self.core.cluster_id().to_string())
-            .await?;
-        Ok(host.kill_container(&id, Some(signal)).await?)
+        let reload = async {
+            let is_affected = |file: &TaskFile<'_>| may_change(&cluster, new, file);
+            let upload = self.upload(&known, placement.node, is_affected).await?;
+            let cluster_id = self.core.cluster_id().to_string();
+            upload.replace(&host, id, &cluster_id).await?;
+            Ok(host.kill_container(&id, Some(signal)).await?)
+        };
+        let Err(error) = reload.await else {
+            return Ok(());
+        };
+        // A task that has ended meanwhile, as in an update, uses no data, and its successor gets the new one.
+        host.refresh(id).await;
+        let container = self.core.fleet.inventory.get(&id);
+        match host.is_up() && container.is_none_or(|it| !it.state.is_up()) {
+            true => Ok(()),
+            false => Err(error),
+        }
     }
 
     /// Waits for a start that is in progress, since it may have read the old data. `None` if the task has ended or

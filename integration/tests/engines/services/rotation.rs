@@ -32,6 +32,7 @@ pub(crate) fn both_ways(lab: &Lab) -> Result<()> {
     all_have_read(&cluster, "one+a")?;
     by_update(&cluster)?;
     by_signal(&cluster)?;
+    during_updates(&cluster)?;
     for host in lab.hosts() {
         ensure!(!has(host.dir(), SECRET)?, "{} has it", host.name());
     }
@@ -67,6 +68,20 @@ fn by_signal(cluster: &Cluster) -> Result<()> {
     // Later tasks have it too.
     rotate(cluster, "config rotate conf", "+b")?.ok()?;
     all_have_read(cluster, &format!("{SECRET}+b"))
+}
+
+/// Tasks stop between the choice of a task and its signal.
+fn during_updates(cluster: &Cluster) -> Result<()> {
+    let mut data = String::new();
+    for round in 0..12 {
+        if round % 3 == 0 {
+            cluster
+                .ok("service update -d --no-resolve-image --force --stop-grace-period 0s web")?;
+        }
+        data = format!("round-{round}");
+        rotate(cluster, "secret rotate --signal HUP key", &data)?.ok()?;
+    }
+    all_have_read(cluster, &format!("{data}+b"))
 }
 
 fn settled(cluster: &Cluster, state: &str) -> Result<()> {
