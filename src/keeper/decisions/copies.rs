@@ -19,6 +19,9 @@ pub struct Generation {
     pub digest: u128,
     /// When the volume had this content, since 1970 on this node's clock.
     pub taken: Duration,
+    /// The same as a boot and the time since then, which no change of the clock affects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moment: Option<(String, Duration)>,
     /// What scrubs have found. Version 0.3.0 did not scrub.
     #[serde(default)]
     pub health: Health,
@@ -134,6 +137,7 @@ mod tests {
                 identity: String::new(),
                 digest: 0,
                 taken: at(0),
+                moment: None,
                 is_unapplied: false,
                 health: health.clone(),
             };

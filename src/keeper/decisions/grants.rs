@@ -222,6 +222,7 @@ mod tests {
             identity: String::new(),
             digest: 0,
             taken: at(7200),
+            moment: None,
             health: Default::default(),
             is_unapplied: false,
         };
@@ -240,6 +241,7 @@ mod tests {
                 identity: String::new(),
                 digest: 0,
                 taken: at(0),
+                moment: None,
                 health: Default::default(),
                 is_unapplied,
             };

@@ -29,14 +29,11 @@ pub(crate) fn steady() -> Duration {
     STARTED.0 + since(STARTED.1)
 }
 
-/// Converts a time that an earlier process has stored to [`steady`], in the way that makes it oldest. The clock may have been
-/// behind when this process started. Other times stay as they are.
-pub(crate) fn inherited(time: Duration) -> Duration {
-    let correction = wall().saturating_sub(steady());
-    match time <= STARTED.0 {
-        true => time.saturating_sub(correction),
-        false => time,
-    }
+/// Returns the age of a time since 1970 from an earlier boot. The clock may have been wrong when this process started, or be
+/// wrong now, so the greater age counts. A time in the future is of unknown age, and must not look recent.
+pub(crate) fn age_of(time: Duration) -> Duration {
+    let by_start = STARTED.0.abs_diff(time) + since(STARTED.1);
+    by_start.max(wall().saturating_sub(time))
 }
 
 /// Identifies the current boot: the kernel's ID, and the start time of the first process for hosts that share a kernel.

@@ -1,6 +1,7 @@
 //! Stores the [grants](flotilla_keeper_decisions::grants) of a standby.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_keeper_decisions::copies::Generation;
@@ -35,7 +36,7 @@ impl Grantor {
     pub(crate) fn keep_saving(&self) {
         loop {
             thread::sleep(SAVE_INTERVAL);
-            let times = self.0.lock().times(clock::monotonic(), clock::steady());
+            let times = self.0.lock().times(clock::monotonic(), clock::wall());
             if times.is_empty() || files::save(&own_file(TIMES), &times).is_err() {
                 // An outdated time would hide lost writes.
                 let _ = fs::remove_file(own_file(TIMES));
@@ -62,10 +63,19 @@ impl Grantor {
         configuration: &Configuration,
         mut copies: BTreeMap<String, Option<Generation>>,
     ) -> BTreeMap<String, CopyStatus> {
-        let mut grants = self.0.lock();
+        // The real clock may be too close to 1970 to subtract an age from.
+        let (mut grants, now) = (self.0.lock(), Duration::MAX);
         for copy in copies.values_mut().flatten() {
-            copy.taken = clock::inherited(copy.taken);
+            copy.taken = now.saturating_sub(age_of(copy));
         }
-        grants.status(configuration, copies, clock::monotonic(), clock::steady())
+        grants.status(configuration, copies, clock::monotonic(), now)
+    }
+}
+
+/// Returns the time since the volume had a copy's content.
+pub(super) fn age_of(copy: &Generation) -> Duration {
+    match &copy.moment {
+        Some((boot, moment)) if boot == clock::boot() => clock::since(*moment),
+        _ => clock::age_of(copy.taken),
     }
 }

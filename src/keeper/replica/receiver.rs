@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::scrub;
 use super::store::{Offer, Store, Transaction};
 use crate::error::{Error, Result};
-use crate::host::clock;
 use crate::link::Link;
 use crate::tree::frame;
 
@@ -72,6 +71,6 @@ fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> Result<Tra
         transaction.receive(number, link)?;
     }
     let age: Duration = frame::read(link)?;
-    transaction.commit(clock::steady().saturating_sub(age))?;
+    transaction.commit(age)?;
     Ok(transaction)
 }

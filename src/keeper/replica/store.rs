@@ -93,7 +93,7 @@ impl Store {
         offers: &[Offer],
         sender: Option<TcpStream>,
     ) -> Result<Transaction<'_>> {
-        let offered = clock::steady();
+        let offered = clock::monotonic();
         let claim = self.claim(offers.iter().map(|it| &*it.volume))?;
         let mut parts = Vec::new();
         for offer in offers {
@@ -463,7 +463,7 @@ impl Held<'_> {
 pub(crate) struct Transaction<'a> {
     store: &'a Store,
     parts: Vec<Part>,
-    /// When the generation was offered, since 1970.
+    /// When the generation was offered, since the boot.
     offered: Duration,
     /// The most disk space that applying the journals may take.
     space: u64,
@@ -526,8 +526,14 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Makes the generation durable. Its content is from the time `taken`.
-    pub(crate) fn commit(&mut self, taken: Duration) -> Result<()> {
+    /// Makes the generation durable. The volume had its content `age` ago.
+    pub(crate) fn commit(&mut self, age: Duration) -> Result<()> {
+        // The age may have been delayed behind the data.
+        let age = age.max(clock::since(self.offered));
+        let (taken, moment) = (
+            clock::wall().saturating_sub(age),
+            clock::monotonic().checked_sub(age),
+        );
         let (store, mut commit) = (self.store, Commit::new());
         for Part {
             offer,
@@ -554,8 +560,8 @@ impl Transaction<'_> {
                 pairing: offer.pairing,
                 identity: offer.identity.clone(),
                 digest: after.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?,
-                // The age may have been delayed behind the data.
-                taken: taken.min(self.offered),
+                taken,
+                moment: moment.map(|it| (clock::boot().to_owned(), it)),
                 is_unapplied: false,
                 health: health.clone().updated(),
             };

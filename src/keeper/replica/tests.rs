@@ -194,13 +194,20 @@ fn a_slow_transfer_does_not_make_a_copy_seem_newer() {
     let standby = fixture.directory.path().join("standby");
     let (store, bytes) = (open(&standby), changes(&mut fixture, &standby));
     let mut transaction = store.begin(&offer("first"), None).unwrap();
-    let offered = clock::steady();
+    let offered = clock::monotonic();
     transaction.receive(0, &mut &bytes[..]).unwrap();
-    // The age has been on its way for a minute.
-    transaction
-        .commit(offered + Duration::from_mins(1))
-        .unwrap();
-    assert!(store.generations()["data"].as_ref().unwrap().taken <= offered);
+    // The age was zero when it was sent, before the data.
+    let delay = clock::since(offered);
+    transaction.commit(Duration::ZERO).unwrap();
+    let mut copy = store.generations()["data"].clone().unwrap();
+    assert!(super::grants::age_of(&copy) >= delay);
+    // The clock was a day ahead then.
+    let day = Duration::from_hours(24);
+    copy.taken += day;
+    assert!(super::grants::age_of(&copy) < day / 2);
+    // After a reboot, that is no different from a clock that is behind now.
+    copy.moment = None;
+    assert!(super::grants::age_of(&copy) > day / 2);
 }
 
 #[test]

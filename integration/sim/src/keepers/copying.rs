@@ -181,6 +181,7 @@ impl Copying {
                 identity: stage.identity,
                 digest: 0,
                 taken: stage.taken,
+                moment: None,
                 health: health.updated(),
                 is_unapplied: true,
             },
