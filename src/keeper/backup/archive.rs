@@ -183,8 +183,8 @@ fn warning_after_loss(access: &Access<'_>, new: &[SnapshotId]) -> Result<String>
             "the repository had lost data, which was uploaded again: check its storage".to_owned()
         }
         false => format!(
-            "the repository has lost data, so no snapshot expires until those that lack it are removed with `restic \
-             forget {}`",
+            "the repository has lost data, so no snapshot expires until it is back, or until those that lack it \
+             are removed with `restic forget {}`",
             ids.join(" ")
         ),
     })

@@ -36,9 +36,12 @@ pub(super) fn inspect(access: &Access<'_>, paths: &[String]) -> Result<Option<Ve
             access.step(|it| repair_index(&it))?;
         }
     }
-    is_marked(access)?
-        .then(|| access.step(incomplete_snapshots))
-        .transpose()
+    if !is_marked(access)? {
+        return Ok(None);
+    }
+    // Packs that have left the index may be back.
+    access.step(|it| repair_index(&it))?;
+    access.step(incomplete_snapshots).map(Some)
 }
 
 /// Returns the snapshots that still lack data, and removes the marker if there are none.

@@ -405,6 +405,39 @@ fn lost_or_damaged_data_is_uploaded_again() {
 }
 
 #[test]
+fn packs_that_return_make_their_snapshots_complete_again() {
+    let mut setup = Setup::new();
+    setup.last = 9;
+    let file = setup.fixture.volume.join("file");
+    fs::write(&file, "first").unwrap();
+    let old = setup.back_up(usize::MAX).unwrap().remove(0);
+    let packs = Directory(setup.path.clone()).list("data").unwrap();
+    let packs = packs
+        .iter()
+        .map(|(it, _)| setup.path.join(format!("data/{it:.2}/{it}")));
+    let packs = Vec::from_iter(packs.map(|it| (fs::read(&it).unwrap(), it)));
+    packs
+        .iter()
+        .for_each(|(_, it)| fs::remove_file(it).unwrap());
+    fs::write(&file, "second").unwrap();
+    let mut warnings = || setup.back_up(usize::MAX).unwrap()[0].warnings.concat();
+    assert!(warnings().contains(&old.id[..8]));
+    packs
+        .iter()
+        .for_each(|(bytes, it)| fs::write(it, bytes).unwrap());
+    assert!(!warnings().contains(&old.id[..8]));
+    let target = tempfile::tempdir().unwrap();
+    restore(
+        setup.open(0),
+        "data",
+        Some(&old.id[..8]),
+        (target.path(), IdMap::default()),
+    )
+    .unwrap();
+    assert_eq!(fs::read(target.path().join("tree/file")).unwrap(), b"first");
+}
+
+#[test]
 fn a_lost_index_is_noticed_with_or_without_its_packs() {
     for lost in [&["index"][..], &["index", "data"]] {
         let mut setup = Setup::new();
