@@ -29,6 +29,9 @@ pub struct Protection {
     /// It has changed its node since its last backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
+    /// The directory in which it has arrived on its node, if it has come from another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arrival: Option<Arrival>,
     /// It was lost since its last backup, so what has turned up in its place may be a new, empty volume.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_lost: bool,
@@ -42,6 +45,16 @@ pub struct Protection {
     /// Why no container may start with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
+}
+
+/// The directory of a volume that has changed its node. Another one continues neither its copies nor its backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Arrival {
+    /// The node's keeper has yet to report it.
+    Unreported,
+    /// Its identity.
+    In(String),
 }
 
 /// What was wrong after a backup.
@@ -109,6 +122,14 @@ impl Protection {
     /// Returns true if nothing is recorded.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the identity of the directory in which the volume has arrived.
+    pub fn arrived_in(&self) -> Option<String> {
+        match self.arrival.as_ref()? {
+            Arrival::Unreported => None,
+            Arrival::In(identity) => Some(identity.clone()),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::{
-    BackupRepository, Findings, NodeId, Protection, Realm, RequestId, Standby, Volume,
+    Arrival, BackupRepository, Findings, NodeId, Protection, Realm, RequestId, Standby, Volume,
     VolumeLocation,
 };
 use jiff::Timestamp;
@@ -47,6 +47,13 @@ pub enum ProtectionStep {
         /// The identity.
         identity: String,
     },
+    /// Records [`Protection::arrival`].
+    Arrived {
+        /// The node that has reported it.
+        node: NodeId,
+        /// The identity of the directory.
+        identity: String,
+    },
     /// Ends this epoch of the lease, which frees the volume's node from it.
     EndEpoch(u64),
     /// Begins an attempt to promote the copy.
@@ -82,7 +89,7 @@ impl ProtectionStep {
     pub(super) const fn needs_volume_recovery(&self) -> bool {
         matches!(
             self,
-            Self::AddLabels { .. } | Self::Found(_) | Self::BeginRestore
+            Self::AddLabels { .. } | Self::Arrived { .. } | Self::Found(_) | Self::BeginRestore
         )
     }
 }
@@ -183,6 +190,7 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
                 |node| primary.is_some_and(|it| it != node) && cluster.node(node).is_some();
             if previous == pairing && !is_sealed && node.is_none_or(is_valid) {
                 own.identity.take_if(|_| node.is_none());
+                own.arrival.take_if(|_| node.is_none());
                 own.standby = node.map(|node| Standby {
                     node,
                     pairing: next,
@@ -198,6 +206,11 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         } => {
             if pairing == Some(of) {
                 own.identity.get_or_insert(identity);
+            }
+        }
+        ProtectionStep::Arrived { node, identity } => {
+            if primary == Some(node) && own.arrival == Some(Arrival::Unreported) {
+                own.arrival = Some(Arrival::In(identity));
             }
         }
         ProtectionStep::EndEpoch(epoch) => {
@@ -267,6 +280,7 @@ pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Vol
     };
     (moved.protection.standby, moved.protection.installing) = (None, copy);
     moved.protection.identity = None;
+    moved.protection.arrival = volume.is_protected().then_some(Arrival::Unreported);
     moved.protection.has_moved = moved.protection.backed_up.is_some();
     moved
 }

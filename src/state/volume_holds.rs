@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{
-    Hold, Node, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
+    Arrival, Hold, Node, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
     VolumeSpec,
 };
 use serde::{Deserialize, Serialize};
@@ -172,6 +172,7 @@ pub(super) fn lost(volume: &Volume, node: String) -> Volume {
                 None => volume.protection.identity.clone(),
             },
             installing: None,
+            arrival: None,
             was_lost: volume.protection.backed_up.is_some(),
             hold: Some(Hold::Lost {
                 node,
@@ -244,6 +245,10 @@ pub(super) fn locate(
     let recorded = own.standby.map(|it| (it.node, it.pairing));
     let copy = found.copy.filter(|it| cluster.node(it.0).is_some());
     own.identity.take_if(|_| copy.is_some() && copy != recorded);
+    // It may have left and returned since the recovered state was saved.
+    if let Some(arrival) = &mut own.arrival {
+        *arrival = Arrival::Unreported;
+    }
     // The keepers may know later epochs than the record.
     own.standby = copy.or(recorded).map(|(node, pairing)| Standby {
         node,

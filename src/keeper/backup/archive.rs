@@ -202,7 +202,11 @@ fn save_volume(
     let is_replaced = last.directory.as_ref().is_some_and(|(node, identity)| {
         let has_stayed =
             *node == staged.directory.0 && (source.accepts_new_directory || !source.has_moved);
-        *identity != staged.directory.1 && (has_stayed || source.was_lost)
+        let arrived_in = source.arrived_in.as_ref();
+        // A backup that ends after a move clears `has_moved`.
+        let arrived_in = arrived_in.filter(|_| source.has_moved || *node != staged.directory.0);
+        let is_another = arrived_in.is_some_and(|it| *it != staged.directory.1);
+        *identity != staged.directory.1 && (has_stayed || is_another || source.was_lost)
     });
     let is_affected = lost.iter().any(|it| it.paths.contains(&path_of(volume)));
     let all = is_affected

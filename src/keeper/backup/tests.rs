@@ -91,6 +91,7 @@ struct Setup {
     clock_lag: Duration,
     last: u16,
     has_moved: bool,
+    arrived_in: Option<&'static str>,
     was_lost: bool,
     directory: (&'static str, &'static str),
 }
@@ -123,6 +124,7 @@ impl Setup {
             clock_lag: Duration::ZERO,
             last: 2,
             has_moved: false,
+            arrived_in: None,
             was_lost: false,
             directory: ("node", "first"),
         }
@@ -159,6 +161,7 @@ impl Setup {
             check_interval: Duration::ZERO,
             accepts_new_directory: false,
             has_moved: self.has_moved,
+            arrived_in: self.arrived_in.map(str::to_owned),
             was_lost: self.was_lost,
             retention: Some(Retention {
                 last: self.last,
@@ -245,7 +248,13 @@ fn a_recreated_volume_neither_expires_nor_hides_the_earlier_snapshots() {
     keeps_the_earlier_snapshots(|it| it.volumes.1 += 1);
     keeps_the_earlier_snapshots(|it| it.directory.1 = "second");
     keeps_the_earlier_snapshots(|it| {
+        (it.directory, it.arrived_in) = (("other", "third"), Some("second"))
+    });
+    keeps_the_earlier_snapshots(|it| {
         (it.directory, it.was_lost) = (("added again", "second"), true)
+    });
+    keeps_the_earlier_snapshots(|it| {
+        (it.directory, it.has_moved, it.arrived_in) = (("other", "third"), true, Some("second"))
     });
 }
 
@@ -258,6 +267,7 @@ fn a_moved_volume_continues_its_history() {
     }
     // It has left and returned between two backups.
     (setup.directory.1, setup.has_moved) = ("fourth", true);
+    setup.arrived_in = Some("fourth");
     setup.back_up(usize::MAX).unwrap();
     // Its node was removed and added again.
     (setup.directory.0, setup.was_lost) = ("c", true);

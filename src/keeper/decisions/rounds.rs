@@ -125,8 +125,10 @@ impl Rounds {
     /// Records the identity of a volume, if it can be found, and whether its node knows that its directory was replaced.
     pub fn identify(&mut self, volume: &str, primary: &Primary, found: Option<(String, bool)>) {
         let state = self.0.entry(volume.to_owned()).or_default();
-        let is_other = |expected: &String| found.as_ref().is_none_or(|it| it.0 != *expected);
-        state.is_replaced = primary.identity.as_ref().is_some_and(is_other);
+        state.is_replaced = match &found {
+            Some((identity, is_replaced)) => !primary.accepts(identity, *is_replaced),
+            None => primary.identity.is_some(),
+        };
         // A first copy can take hours, so the cluster learns the right directory before that.
         let known = found.filter(|(_, is_replaced)| !is_replaced && primary.identity.is_none());
         state.identity = known.map(|(identity, _)| (primary.pairing, identity));
@@ -221,7 +223,7 @@ fn interval_of(group: &Group) -> Duration {
 fn is_same(one: &Group, other: &Group) -> bool {
     let options = |(name, it): (&String, &Primary)| {
         let mut options = it.clone();
-        (options.identity, options.epoch) = (None, None);
+        (options.identity, options.has_just_arrived, options.epoch) = (None, false, None);
         (name.clone(), options)
     };
     one.iter().map(options).eq(other.iter().map(options))

@@ -18,6 +18,7 @@ pub(crate) fn primary() -> Configuration {
         pairing: PAIRING,
         epoch: Some(EPOCH),
         identity: None,
+        has_just_arrived: false,
         group: "data".to_owned(),
         interval: at(10),
         consistency: Consistency::Stop,

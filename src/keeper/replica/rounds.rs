@@ -124,7 +124,7 @@ fn capture_group(context: &Context, group: &Group, held: &mut Duration) -> Resul
     let (host, mut stages, mut offers) = (&context.host, Stages::new(), Vec::new());
     for (name, primary) in group {
         let volume = host.volume(name)?;
-        if (primary.identity.as_ref()).is_some_and(|it| *it != volume.identity) {
+        if !primary.accepts(&volume.identity, volume.is_replaced) {
             return Err(Error::Recreated(name.clone()));
         }
         stages.insert(

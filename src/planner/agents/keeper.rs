@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_model::{Hold, NodeId};
+use flotilla_model::{Arrival, Hold, NodeId};
 use flotilla_state::{VOLUME_RECOVERY, protection, superseded, volume_holds};
 use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
@@ -167,7 +167,16 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
                 draft.on(server);
             }
         }
-        let Some(standby) = volume.protection.standby else {
+        let own = &volume.protection;
+        let is_unreported = own.arrival == Some(Arrival::Unreported);
+        // A former standby may have a copy, and the keeper's record protects that from a replaced directory.
+        if options.replica.is_some()
+            && own.arrival.is_some()
+            && (is_unreported || own.standby.is_none())
+        {
+            draft.on(node).inspected.insert(name.clone());
+        }
+        let Some(standby) = own.standby else {
             continue;
         };
         let group = groups.get(name).and_then(BTreeSet::first).unwrap_or(name);
@@ -175,7 +184,8 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
             standby: standby.node.to_string(),
             pairing: standby.pairing,
             epoch: options.has_fencing.then_some(standby.epoch),
-            identity: volume.protection.identity.clone(),
+            identity: own.identity.clone().or(own.arrived_in()),
+            has_just_arrived: is_unreported,
             group: group.clone(),
             interval: options.replica.unwrap_or(Duration::from_hours(1)),
             consistency: consistency(&options),

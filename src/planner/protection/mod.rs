@@ -25,7 +25,8 @@ use std::time::Duration;
 
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::Liveness;
-use flotilla_model::{ContainerId, NodeId, Realm, Volume};
+use flotilla_model::{Arrival, ContainerId, NodeId, Realm, Volume};
+use flotilla_state::VOLUME_RECOVERY;
 use flotilla_state::protection::{self, ProtectionStep};
 use flotilla_switch_protocol::agent::Kind;
 use flotilla_switch_protocol::keeper::{
@@ -104,6 +105,23 @@ pub fn decide(
 
 /// Returns the change that a volume's record needs, provided that no promotion is in progress.
 pub fn next_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
+    arrival(view, statuses, volume).or_else(|| standby_step(view, statuses, volume))
+}
+
+/// Returns the step that records the directory of a volume that has changed its node.
+fn arrival(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
+    let is_due = volume.protection.arrival == Some(Arrival::Unreported)
+        && view.cluster.feature_level() >= VOLUME_RECOVERY;
+    let node = volume.primary().filter(|_| is_due)?;
+    let identity = statuses
+        .get(&node)?
+        .inspected
+        .get(&volume.spec.name)?
+        .clone()?;
+    Some(ProtectionStep::Arrived { node, identity })
+}
+
+fn standby_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
     let standby = volume.protection.standby?;
     if let Some(seal) = standby.seal {
         return Some(ProtectionStep::Unseal(seal));
@@ -113,7 +131,7 @@ pub fn next_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Optio
         return Some(ProtectionStep::SetStandby { previous, node });
     }
     let copied = copy_of(statuses, volume).and_then(|it| it.age.and(it.identity));
-    let identity = copied.or_else(|| {
+    let identity = copied.or(volume.protection.arrived_in()).or_else(|| {
         let (pairing, identity) = primary_status(statuses, volume)?.identity.clone()?;
         (pairing == standby.pairing).then_some(identity)
     });

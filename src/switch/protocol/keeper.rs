@@ -126,6 +126,9 @@ pub struct Primary {
     pub epoch: Option<u64>,
     /// Identifies the directory that earlier copies were made from. Another one is not copied.
     pub identity: Option<String>,
+    /// The volume has come from another node, and its identity is not known yet.
+    #[serde(default)]
+    pub has_just_arrived: bool,
     /// Volumes with the same group share a pause, and arrive together.
     pub group: String,
     /// The interval between rounds.
@@ -135,6 +138,16 @@ pub struct Primary {
     /// The period in which every file is read again, even if it seems unchanged.
     #[serde(default = "check_interval")]
     pub check_interval: Duration,
+}
+
+impl Primary {
+    /// Returns true if a directory may be copied. `is_replaced` is true if its node has known another one.
+    pub fn accepts(&self, identity: &str, is_replaced: bool) -> bool {
+        match &self.identity {
+            Some(known) => known == identity,
+            None => !(self.has_just_arrived && is_replaced),
+        }
+    }
 }
 
 /// A volume of another node.
@@ -327,6 +340,9 @@ pub struct Source {
     /// The volume has left its node since its last snapshot. If it is back, its new directory is no replacement.
     #[serde(default)]
     pub has_moved: bool,
+    /// The identity of the directory in which it has arrived then.
+    #[serde(default)]
+    pub arrived_in: Option<String>,
     /// The volume was lost since its last snapshot. Any other directory is a replacement, on whichever node.
     #[serde(default)]
     pub was_lost: bool,

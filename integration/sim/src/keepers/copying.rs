@@ -133,8 +133,9 @@ impl Copying {
     }
 
     fn capture(&self, node: &mut Node, now: Duration) -> Result<Stage, String> {
-        let identity = node.identify(|_, _| {})?;
-        if (self.primary.identity.as_ref()).is_some_and(|it| *it != identity) {
+        let mut is_replaced = false;
+        let identity = node.identify(|record, found| is_replaced = record.is_replaced(found))?;
+        if !self.primary.accepts(&identity, is_replaced) {
             if node.is_unmounted() {
                 node.host.count(Effect::UnmountedVolume);
             }
