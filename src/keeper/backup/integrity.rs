@@ -126,7 +126,9 @@ fn has_parents(repository: Repository, paths: &[String]) -> Result<bool> {
 
 /// Makes the index list the packs that exist.
 fn repair_index<S: rustic_core::Open>(repository: &Repository<S>) -> Result<()> {
-    let repaired = (repository.inner).repair_index(&RepairIndexOptions::default(), false);
+    // `rustic_core` lists the packs first, and would take those that another node indexes meanwhile for lost.
+    let repaired = (repository.backend.hide_new_index_files())
+        .and_then(|()| (repository.inner).repair_index(&RepairIndexOptions::default(), false));
     repaired.map_err(|it| repository.backend.explain(it))?;
     // `rustic_core` skips the packs that it cannot read.
     Ok(repository.backend.failure().map_or(Ok(()), Err)?)

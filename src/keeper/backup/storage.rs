@@ -7,7 +7,6 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -149,7 +148,8 @@ pub(super) struct Backend {
     pub(super) new_key: OnceLock<String>,
     /// The path and the content of a new snapshot, until it is [published](Self::publish_snapshot).
     snapshot: OnceLock<(String, Vec<u8>)>,
-    ignores_index: AtomicBool,
+    /// What every listing of the index files returns, if that is fixed.
+    index_files: OnceLock<Vec<(Id, u32)>>,
 }
 
 impl Backend {
@@ -159,13 +159,20 @@ impl Backend {
             failure: OnceLock::new(),
             new_key: OnceLock::new(),
             snapshot: OnceLock::new(),
-            ignores_index: AtomicBool::new(false),
+            index_files: OnceLock::new(),
         }
     }
 
     /// Makes the index look empty, so that data which the repository has is stored again.
     pub(super) fn ignore_index(&self) {
-        self.ignores_index.store(true, Ordering::Relaxed);
+        self.index_files.get_or_init(Vec::new);
+    }
+
+    /// Hides the index files that are written from now on.
+    pub(super) fn hide_new_index_files(&self) -> RusticResult<()> {
+        let listed = self.list_with_size(FileType::Index)?;
+        self.index_files.get_or_init(|| listed);
+        Ok(())
     }
 
     /// Writes the snapshot that `rustic_core` has saved.
@@ -217,8 +224,8 @@ impl ReadBackend for Backend {
     }
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        if kind == FileType::Index && self.ignores_index.load(Ordering::Relaxed) {
-            return Ok(Vec::new());
+        if let Some(fixed) = self.index_files.get().filter(|_| kind == FileType::Index) {
+            return Ok(fixed.clone());
         }
         let listed = self.checked("list", kind.dirname(), self.storage.list(kind.dirname()))?;
         // A directory looks empty after its disk is unmounted. A prune would take all data for unused.

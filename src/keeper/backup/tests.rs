@@ -16,7 +16,7 @@ use rustic_core::{ConfigOptions, Credentials, KeyOptions, RepositoryBackends, Re
 
 use super::archive::{Staged, save_state, save_volumes};
 use super::error::{Error, Result};
-use super::integrity::probe;
+use super::integrity::{inspect, probe};
 use super::repository::{Access, Repository, connect};
 use super::restore::{restore, verify};
 use super::storage::{Backend, Directory, MARKER, QUARANTINE, Range, Storage};
@@ -445,6 +445,45 @@ fn packs_that_return_make_their_snapshots_complete_again() {
     )
     .unwrap();
     assert_eq!(fs::read(target.path().join("tree/file")).unwrap(), b"first");
+}
+
+#[test]
+fn a_repair_spares_a_backup_that_ends_meanwhile() {
+    static PACK_LISTINGS: AtomicUsize = AtomicUsize::new(0);
+    static LATE_FILES: parking_lot::Mutex<Vec<(Vec<u8>, PathBuf)>> =
+        parking_lot::Mutex::new(Vec::new());
+    let mut setup = Setup::new();
+    setup.back_up(usize::MAX).unwrap();
+    let storage = Directory(setup.path.clone());
+    for directory in ["data", "index", "snapshots"] {
+        for (name, _) in storage.list(directory).unwrap() {
+            let path = setup.path.join(match directory {
+                "data" => format!("data/{name:.2}/{name}"),
+                _ => format!("{directory}/{name}"),
+            });
+            LATE_FILES
+                .lock()
+                .push((fs::read(&path).unwrap(), path.clone()));
+            fs::remove_file(path).unwrap();
+        }
+    }
+    storage.write(MARKER, &[]).unwrap();
+    // The backup's files appear just after the repair has listed the packs.
+    setup.refusal = |operation, path| {
+        if PACK_LISTINGS.load(Ordering::SeqCst) >= 2 && (operation, path) == ("list", "index") {
+            for (bytes, path) in LATE_FILES.lock().drain(..) {
+                fs::write(path, bytes).unwrap();
+            }
+        }
+        PACK_LISTINGS.fetch_add(
+            usize::from((operation, path) == ("list", "data")),
+            Ordering::SeqCst,
+        );
+        false
+    };
+    inspect(&setup.access(usize::MAX), &[]).unwrap();
+    assert!(LATE_FILES.lock().is_empty());
+    assert_eq!(setup.restored(), describe(&setup.fixture.volume));
 }
 
 #[test]
