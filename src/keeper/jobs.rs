@@ -15,11 +15,16 @@ pub(crate) fn start_new(context: &Arc<Context>) -> io::Result<()> {
     let new = context.jobs.lock().start_new(&context.configuration());
     for started in new {
         spawn(context, move |context| {
-            let result = run(context, &started.id, &started.job).map_err(|error| error.to_string());
-            context
-                .jobs
-                .lock()
-                .end(&context.configuration(), started, result);
+            let result = run(context, &started.id, &started.job);
+            let mut jobs = context.jobs.lock();
+            match result {
+                Err(Error::Cancelled) => jobs.forget(&started),
+                _ => jobs.end(
+                    &context.configuration(),
+                    started,
+                    result.map_err(|it| it.to_string()),
+                ),
+            }
         })?;
     }
     Ok(())

@@ -205,17 +205,17 @@ fn work(context: &Context, id: &str, order: &Order) -> Result<Outcome> {
         let has_server = |(_, peer): &(_, Peer)| {
             jobs::server(&context.configuration(), &order.job).as_ref() == Some(peer)
         };
-        while !exchange.is_finished()
-            && check_wanted(context, id).is_ok()
-            && order.remote.iter().all(has_server)
-        {
+        let mut is_wanted = true;
+        while is_wanted && !exchange.is_finished() {
             thread::sleep(POLL_INTERVAL);
+            is_wanted = check_wanted(context, id).is_ok() && order.remote.iter().all(has_server);
         }
         worker.kill()?;
         let status = worker.wait()?;
         match exchange.join() {
             Ok(Ok(result)) => result.map_err(Error::Reported),
-            _ => Err(Error::WorkerEnded(status)),
+            _ if is_wanted => Err(Error::WorkerEnded(status)),
+            _ => Err(Error::Cancelled),
         }
     })
 }

@@ -70,6 +70,11 @@ impl Jobs {
         };
     }
 
+    /// Forgets a job that was interrupted because the configuration had changed. It starts again if it is still wanted.
+    pub fn forget(&mut self, started: &Started) {
+        self.0.remove(&started.id);
+    }
+
     /// Returns the results.
     pub const fn results(&self) -> &Results {
         &self.0
@@ -142,6 +147,14 @@ mod tests {
         let started = Vec::from_iter(jobs.start_new(&stored).into_iter().map(|it| it.id));
         assert_eq!(started, ["2"]);
         assert!(matches!(jobs.results()["1"], Some(Err(_))));
+    }
+
+    #[test]
+    fn a_job_that_was_cancelled_for_a_moment_starts_again() {
+        let (mut jobs, wanted) = (Jobs::default(), configuration(Some(1)));
+        let started = jobs.start_new(&wanted).remove(0);
+        jobs.forget(&started);
+        assert_eq!(jobs.start_new(&wanted).len(), 1);
     }
 
     #[test]
