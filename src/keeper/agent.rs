@@ -2,7 +2,6 @@
 //!
 //! **Invariant**: only one keeper at a time uses the keeper's volume.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -18,13 +17,13 @@ use parking_lot::Mutex;
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::context::{Context, Subject, spawn};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::host::heartbeats::Heartbeats;
 use crate::host::{Host, clock, files, own_file};
 use crate::replica::store::Store;
 use crate::replica::{fence, rounds, scrub};
 use crate::tree::remove_all;
-use crate::{backup, install, jobs, recovery, server};
+use crate::{backup, inspection, install, jobs, recovery, server};
 
 /// The interval at which rounds and jobs are started.
 const TICK: Duration = Duration::from_millis(100);
@@ -107,6 +106,8 @@ impl Agent for Keeper {
         let is_recovering = context.is_recovering.load(Ordering::SeqCst);
         let (leases, fenced) = (context.fence.leases(), context.host.freezer.fenced());
         let rounds = context.rounds.lock().clone();
+        // A job updates the identities before it ends.
+        let jobs = context.jobs.lock().results().clone();
         let mut unconfirmed = context.unconfirmed.lock().clone();
         unconfirmed.retain(|it, _| configuration.unconfirmed.contains(it));
         let mut inspected = context.inspected.lock().clone();
@@ -132,7 +133,7 @@ impl Agent for Keeper {
                 .filter_map(|(name, it)| Some((name, it?)))
                 .collect(),
             inspected,
-            jobs: context.jobs.lock().results().clone(),
+            jobs,
         })
     }
 
@@ -194,9 +195,10 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
 }
 
 fn clean_up(context: &Context) {
+    let mut inspected_at = Duration::ZERO;
     loop {
         rounds::check_identities(context);
-        identify_volumes(context);
+        inspection::refresh(context, &mut inspected_at);
         let resumed = context.resume_writers();
         let result = resumed.and(context.store().and_then(|store| {
             store
@@ -206,25 +208,6 @@ fn clean_up(context: &Context) {
         context.report(Subject::Cleanup, result);
         thread::sleep(CLEANUP_INTERVAL);
     }
-}
-
-/// Looks for the volumes that the leader has asked about. One whose engine does not respond is left out.
-fn identify_volumes(context: &Context) {
-    let identify = |names: &BTreeSet<String>, may_be_replaced: bool| {
-        let one = |name: &String| match context.host.volume(name) {
-            Err(Error::Engine(_)) => None,
-            found => {
-                let found = found.ok().filter(|it| may_be_replaced || !it.is_replaced);
-                Some((name.clone(), found.map(|it| it.identity)))
-            }
-        };
-        names.iter().filter_map(one).collect()
-    };
-    let configuration = context.configuration();
-    let unconfirmed = identify(&configuration.unconfirmed, true);
-    *context.unconfirmed.lock() = unconfirmed;
-    let inspected = identify(&configuration.inspected, false);
-    *context.inspected.lock() = inspected;
 }
 
 /// Deletes the copies and stages that are no longer needed.

@@ -8,7 +8,7 @@ use flotilla_switch_protocol::keeper::{Job, Outcome};
 use crate::context::{Context, spawn};
 use crate::error::{Error, Result};
 use crate::replica::{rounds, scrub};
-use crate::{backup, install};
+use crate::{backup, inspection, install};
 
 pub(crate) fn start_new(context: &Arc<Context>) -> io::Result<()> {
     // The configuration is read under the lock, so no job follows a report that the keeper is idle.
@@ -16,6 +16,7 @@ pub(crate) fn start_new(context: &Arc<Context>) -> io::Result<()> {
     for started in new {
         spawn(context, move |context| {
             let result = run(context, &started.id, &started.job);
+            inspection::refresh_for(context, &started.job);
             let mut jobs = context.jobs.lock();
             match result {
                 Err(Error::Cancelled) => jobs.forget(&started),

@@ -17,7 +17,7 @@
 //! | `link`, `server` | Connections between keepers |
 //! | `replica` | Standby copies and fencing |
 //! | `backup` | The restic repository |
-//! | `jobs`, `install` | Work that the leader requests |
+//! | `jobs`, `install`, `inspection` | Work that the leader requests |
 //! | `agent`, `context`, `error` | Startup, the state that the threads share, and their errors |
 //!
 //! **Invariant**: the keeper may be killed at any moment. That never damages a volume or its last good copy.
@@ -28,6 +28,7 @@ mod capture;
 mod context;
 mod error;
 mod host;
+mod inspection;
 mod install;
 mod jobs;
 mod link;

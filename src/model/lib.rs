@@ -70,7 +70,9 @@ pub use policy::{
     Strategy, SurviveNodeLoss,
 };
 pub use port::{PortClaim, PortOrigin, Protocol, PublishedPort};
-pub use protection::{Arrival, BackupRepository, Findings, Hold, Protection, Standby};
+pub use protection::{
+    Arrival, BackupDirectory, BackupRepository, Findings, Hold, Protection, Standby,
+};
 pub use resources::{Resources, Shortfall};
 pub use restarts::Restarts;
 pub use scale_spec::{Measure, ScaleSpec};

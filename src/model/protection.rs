@@ -32,6 +32,9 @@ pub struct Protection {
     /// The directory in which it has arrived on its node, if it has come from another one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arrival: Option<Arrival>,
+    /// The directory that its backups are made from.
+    #[serde(skip_serializing_if = "BackupDirectory::is_empty")]
+    pub backup_directory: BackupDirectory,
     /// It was lost since its last backup, so what has turned up in its place may be a new, empty volume.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_lost: bool,
@@ -47,7 +50,7 @@ pub struct Protection {
     pub hold: Option<Hold>,
 }
 
-/// The directory of a volume that has changed its node. Another one continues neither its copies nor its backups.
+/// The directory of a volume that has changed its node. No other one is copied to a standby.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Arrival {
@@ -55,6 +58,23 @@ pub enum Arrival {
     Unreported,
     /// Its identity.
     In(String),
+}
+
+/// Tells a volume that has moved from one that was created again. Both have a new directory, but the snapshots of the
+/// second must neither hide the earlier ones nor let them expire.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupDirectory {
+    /// Its identity, once the keeper of the volume's present node has reported it.
+    pub identity: Option<String>,
+    /// How often a keeper has reported another one in its place.
+    pub changes: u64,
+}
+
+impl BackupDirectory {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// What was wrong after a backup.

@@ -54,6 +54,13 @@ pub enum ProtectionStep {
         /// The identity of the directory.
         identity: String,
     },
+    /// Records [`Protection::backup_directory`].
+    SetBackupDirectory {
+        /// The node that has reported it.
+        node: NodeId,
+        /// Its identity.
+        identity: String,
+    },
     /// Ends this epoch of the lease, which frees the volume's node from it.
     EndEpoch(u64),
     /// Begins an attempt to promote the copy.
@@ -89,7 +96,11 @@ impl ProtectionStep {
     pub(super) const fn needs_volume_recovery(&self) -> bool {
         matches!(
             self,
-            Self::AddLabels { .. } | Self::Arrived { .. } | Self::Found(_) | Self::BeginRestore
+            Self::AddLabels { .. }
+                | Self::Arrived { .. }
+                | Self::SetBackupDirectory { .. }
+                | Self::Found(_)
+                | Self::BeginRestore
         )
     }
 }
@@ -213,6 +224,14 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
                 own.arrival = Some(Arrival::In(identity));
             }
         }
+        ProtectionStep::SetBackupDirectory { node, identity } => {
+            let known = &mut own.backup_directory;
+            if primary == Some(node) {
+                let is_other = known.identity.as_ref().is_some_and(|it| *it != identity);
+                known.changes = known.changes.saturating_add(is_other.into());
+                known.identity = Some(identity);
+            }
+        }
         ProtectionStep::EndEpoch(epoch) => {
             let is_current = standby.is_some_and(|it| it.epoch == epoch);
             edit(is_current && !is_sealed, &|it| it.epoch = next);
@@ -280,6 +299,7 @@ pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Vol
     };
     (moved.protection.standby, moved.protection.installing) = (None, copy);
     moved.protection.identity = None;
+    moved.protection.backup_directory.identity = None;
     moved.protection.arrival = volume.is_protected().then_some(Arrival::Unreported);
     moved.protection.has_moved = moved.protection.backed_up.is_some();
     moved

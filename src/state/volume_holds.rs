@@ -218,6 +218,7 @@ pub(super) fn choose(cluster: &mut Cluster, name: &str, node: NodeId) -> Result<
 pub(super) fn end(own: &mut Protection) {
     if let Some(Hold::Lost { is_restoring, .. }) = own.hold.take() {
         own.identity = None;
+        own.backup_directory.identity = None;
         own.was_lost &= !is_restoring;
     }
 }
@@ -246,6 +247,7 @@ pub(super) fn locate(
     let copy = found.copy.filter(|it| cluster.node(it.0).is_some());
     own.identity.take_if(|_| copy.is_some() && copy != recorded);
     // It may have left and returned since the recovered state was saved.
+    own.backup_directory.identity = None;
     if let Some(arrival) = &mut own.arrival {
         *arrival = Arrival::Unreported;
     }

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use flotilla_engine::Host;
-use flotilla_model::ContainerId;
+use flotilla_model::{ContainerId, Realm};
 use flotilla_planner::overlay::protocol::keeper::Job;
-use flotilla_planner::protection::{has_keeper, is_stopped_for_copies};
+use flotilla_planner::protection::{backup_directory_step, has_keeper, is_stopped_for_copies};
+use flotilla_state::Command;
 use futures_util::future::BoxFuture;
 
 use crate::engine_calls::stop;
@@ -67,11 +68,21 @@ impl Core {
         volumes: BTreeSet<String>,
     ) -> Result<(), Error> {
         let node = host.info.id;
-        if volumes.is_empty() || !self.view(|view| has_keeper(view, node)) {
+        let has_backup = |name: &String| {
+            (self.cluster().volume(Realm::DEFAULT, name))
+                .is_some_and(|it| it.protection.backed_up.is_some())
+        };
+        if volumes.is_empty()
+            || !(self.view(|view| has_keeper(view, node)) || volumes.iter().any(has_backup))
+        {
             return Ok(());
         }
-        self.run_on_keeper(&self.term(), node, Job::Settle(volumes.clone()))
-            .await?;
+        let term = self.term();
+        let job = self.start_on_keeper(&term, node, Job::Settle(volumes.clone()))?;
+        job.outcome().await?;
+        for name in &volumes {
+            self.record_backup_directory(&term, name).await?;
+        }
         let users: BTreeSet<_> = self.view(|view| {
             let users = volumes
                 .iter()
@@ -85,5 +96,23 @@ impl Core {
             host.refresh(id).await;
         }
         Ok(())
+    }
+
+    /// Commits the directory that a keeper has reported with the result of a job, before the volume or the keeper leaves.
+    pub(crate) async fn record_backup_directory(
+        &self,
+        term: &Term,
+        name: &str,
+    ) -> Result<(), Error> {
+        let step = self.view(|view| {
+            let volume = view.cluster.volume(Realm::DEFAULT, name)?;
+            backup_directory_step(view, &term.agents.keeper_statuses(view), volume)
+        });
+        let (name, Some(step)) = (name.to_owned(), step) else {
+            return Ok(());
+        };
+        self.commit_in(term, Command::ProtectVolume { name, step })
+            .await
+            .map(drop)
     }
 }

@@ -100,6 +100,7 @@ impl Protector {
             self.record_findings(term, volume, findings).await?;
             self.commit_step(term, volume, ProtectionStep::BackedUp(began))
                 .await?;
+            self.core.record_backup_directory(term, volume).await?;
         }
         let upkeep = self.keep_up(term, node, &repository, is_manual).await;
         let mut failure = None;

@@ -75,6 +75,9 @@ pub(super) struct Description {
     directory: Option<Directory>,
     /// How often the volume's directory has been replaced. A move to another node does not count.
     pub(super) replacements: u64,
+    /// See [`Source::directory_changes`].
+    #[serde(default)]
+    directory_changes: u64,
     /// The repository was checked for lost data first. Version 0.3.0 did not do that.
     #[serde(default)]
     is_inspected: bool,
@@ -199,13 +202,11 @@ fn save_volume(
     let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
     let earlier = repository.own_snapshots(&path_of(volume), Some(source.created_millis))?;
     let last = earlier.last().map(Description::of).unwrap_or_default();
+    let is_unknown = (source.identity.as_ref()).is_some_and(|it| *it != staged.directory.1);
     let is_replaced = last.directory.as_ref().is_some_and(|(node, identity)| {
         let has_stayed =
             *node == staged.directory.0 && (source.accepts_new_directory || !source.has_moved);
-        let arrived_in = source.arrived_in.as_ref();
-        // A backup that ends after a move clears `has_moved`.
-        let arrived_in = arrived_in.filter(|_| source.has_moved || *node != staged.directory.0);
-        let is_another = arrived_in.is_some_and(|it| *it != staged.directory.1);
+        let is_another = is_unknown || source.directory_changes != last.directory_changes;
         *identity != staged.directory.1 && (has_stayed || is_another || source.was_lost)
     });
     let is_affected = lost.iter().any(|it| it.paths.contains(&path_of(volume)));
@@ -225,6 +226,8 @@ fn save_volume(
         omitted: staged.omitted.clone(),
         directory: Some(staged.directory.clone()),
         replacements: last.replacements.saturating_add(is_replaced.into()),
+        // The leader is about to count a directory that it does not know yet.
+        directory_changes: source.directory_changes.saturating_add(is_unknown.into()),
         checksum: Some(checksum.text()),
         labels: source.labels.clone(),
         created_millis: Some(source.created_millis),

@@ -91,7 +91,8 @@ struct Setup {
     clock_lag: Duration,
     last: u16,
     has_moved: bool,
-    arrived_in: Option<&'static str>,
+    /// The identity that the leader knows, and how often that has changed.
+    known: (Option<&'static str>, u64),
     was_lost: bool,
     directory: (&'static str, &'static str),
 }
@@ -124,7 +125,7 @@ impl Setup {
             clock_lag: Duration::ZERO,
             last: 2,
             has_moved: false,
-            arrived_in: None,
+            known: (None, 0),
             was_lost: false,
             directory: ("node", "first"),
         }
@@ -161,7 +162,8 @@ impl Setup {
             check_interval: Duration::ZERO,
             accepts_new_directory: false,
             has_moved: self.has_moved,
-            arrived_in: self.arrived_in.map(str::to_owned),
+            identity: self.known.0.map(str::to_owned),
+            directory_changes: self.known.1,
             was_lost: self.was_lost,
             retention: Some(Retention {
                 last: self.last,
@@ -248,13 +250,13 @@ fn a_recreated_volume_neither_expires_nor_hides_the_earlier_snapshots() {
     keeps_the_earlier_snapshots(|it| it.volumes.1 += 1);
     keeps_the_earlier_snapshots(|it| it.directory.1 = "second");
     keeps_the_earlier_snapshots(|it| {
-        (it.directory, it.arrived_in) = (("other", "third"), Some("second"))
+        (it.directory, it.known) = (("other", "third"), (Some("second"), 0))
     });
     keeps_the_earlier_snapshots(|it| {
         (it.directory, it.was_lost) = (("added again", "second"), true)
     });
     keeps_the_earlier_snapshots(|it| {
-        (it.directory, it.has_moved, it.arrived_in) = (("other", "third"), true, Some("second"))
+        (it.directory, it.has_moved, it.known) = (("other", "third"), true, (Some("third"), 1))
     });
 }
 
@@ -267,7 +269,7 @@ fn a_moved_volume_continues_its_history() {
     }
     // It has left and returned between two backups.
     (setup.directory.1, setup.has_moved) = ("fourth", true);
-    setup.arrived_in = Some("fourth");
+    setup.known.0 = Some("fourth");
     setup.back_up(usize::MAX).unwrap();
     // Its node was removed and added again.
     (setup.directory.0, setup.was_lost) = ("c", true);

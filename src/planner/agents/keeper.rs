@@ -83,6 +83,7 @@ pub fn plan(
         draft.on(a).peers.extend(peer(view, b));
         draft.on(b).peers.extend(peer(view, a));
     }
+    add_backup_directories(view, &mut draft);
     let complete = |(node, mut own): (NodeId, Configuration)| {
         (own.cluster, own.node) = (view.settings.cluster.to_string(), node.to_string());
         own.fences_handover = view.cluster.feature_level() >= VOLUME_RECOVERY;
@@ -159,10 +160,6 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
         };
         if let Some(server) = server.filter(|_| options.backup.is_some()) {
             draft.on(node).backed_up.insert(name.clone());
-            // Otherwise its next backup would take any directory for the one that has arrived.
-            if volume.protection.has_moved {
-                draft.on(node).inspected.insert(name.clone());
-            }
             if let Some(server) = server {
                 draft.on(server);
             }
@@ -204,6 +201,22 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
             draft.on(standby.node).standbys.insert(name.clone(), copy);
         }
         draft.links.insert([node, standby.node]);
+    }
+}
+
+/// Has the keepers that run anyway report the directories of the volumes that have, or are about to get, a backup.
+fn add_backup_directories(view: &View<'_>, draft: &mut Draft) {
+    for volume in protection::volumes(view.cluster).filter(|it| it.protection.backed_up.is_some()) {
+        if let Some(own) = volume.primary().and_then(|it| draft.nodes.get_mut(&it)) {
+            own.inspected.insert(volume.spec.name.clone());
+        }
+    }
+    for own in draft.nodes.values_mut() {
+        for job in own.jobs.values() {
+            if let Job::Backup(_, sources) = job {
+                own.inspected.extend(sources.keys().cloned());
+            }
+        }
     }
 }
 

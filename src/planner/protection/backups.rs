@@ -99,7 +99,8 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
             check_interval: check_interval(&options),
             accepts_new_directory: false,
             has_moved: volume.protection.has_moved,
-            arrived_in: volume.protection.arrived_in(),
+            identity: volume.protection.backup_directory.identity.clone(),
+            directory_changes: volume.protection.backup_directory.changes,
             was_lost: volume.protection.was_lost,
             // The newer snapshots may all need the data that the trial could not read.
             retention: (options.keep.map(retention))

@@ -105,20 +105,35 @@ pub fn decide(
 
 /// Returns the change that a volume's record needs, provided that no promotion is in progress.
 pub fn next_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
-    arrival(view, statuses, volume).or_else(|| standby_step(view, statuses, volume))
+    arrival(view, statuses, volume)
+        .or_else(|| backup_directory_step(view, statuses, volume))
+        .or_else(|| standby_step(view, statuses, volume))
+}
+
+/// Returns a volume's node, and the identity of the directory that its keeper has found.
+fn inspected(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<(NodeId, String)> {
+    let can_record = view.cluster.feature_level() >= VOLUME_RECOVERY;
+    let node = volume.primary().filter(|_| can_record)?;
+    let identity = statuses.get(&node)?.inspected.get(&volume.spec.name)?;
+    Some((node, identity.clone()?))
+}
+
+/// Returns the step that records a new directory of a volume with backups.
+pub fn backup_directory_step(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Option<ProtectionStep> {
+    let (own, (node, identity)) = (&volume.protection, inspected(view, statuses, volume)?);
+    (own.backed_up.is_some() && own.backup_directory.identity.as_ref() != Some(&identity))
+        .then_some(ProtectionStep::SetBackupDirectory { node, identity })
 }
 
 /// Returns the step that records the directory of a volume that has changed its node.
 fn arrival(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
-    let is_due = volume.protection.arrival == Some(Arrival::Unreported)
-        && view.cluster.feature_level() >= VOLUME_RECOVERY;
-    let node = volume.primary().filter(|_| is_due)?;
-    let identity = statuses
-        .get(&node)?
-        .inspected
-        .get(&volume.spec.name)?
-        .clone()?;
-    Some(ProtectionStep::Arrived { node, identity })
+    let (node, identity) = inspected(view, statuses, volume)?;
+    (volume.protection.arrival == Some(Arrival::Unreported))
+        .then_some(ProtectionStep::Arrived { node, identity })
 }
 
 fn standby_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {

@@ -340,9 +340,12 @@ pub struct Source {
     /// The volume has left its node since its last snapshot. If it is back, its new directory is no replacement.
     #[serde(default)]
     pub has_moved: bool,
-    /// The identity of the directory in which it has arrived then.
+    /// The identity of its directory, as far as the leader knows.
     #[serde(default)]
-    pub arrived_in: Option<String>,
+    pub identity: Option<String>,
+    /// How often the leader has seen another directory take the place of the known one, on any node.
+    #[serde(default)]
+    pub directory_changes: u64,
     /// The volume was lost since its last snapshot. Any other directory is a replacement, on whichever node.
     #[serde(default)]
     pub was_lost: bool,

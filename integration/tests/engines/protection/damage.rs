@@ -90,6 +90,24 @@ pub(crate) fn replaced_after_move(lab: &Lab, cluster: &mut Cluster) -> Result<()
     Ok(())
 }
 
+/// A move must not let a new, empty volume pass for the one that was backed up.
+pub(crate) fn recreated_before_move(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let host = lab.host(0);
+    use_directory(
+        cluster,
+        &format!("host2:/srv/recreated-{}", std::process::id()),
+    )?;
+    cluster.ok("volume create host2/data")?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    cluster.flotilla("volume move data host1")?.ok()?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    cluster.flotilla("volume restore data --to copy")?.ok()?;
+    host.shell("cd /var/lib/docker/volumes && mkdir -p new/_data && mv data old && mv new data && rm -r old")?;
+    cluster.flotilla("volume move data host3")?.ok()?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    is_refused(cluster, "volume restore data", "name a snapshot")
+}
+
 /// The kernel reports a failed write only to the first process that syncs the file.
 pub(crate) fn writeback_error(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let host = lab.host(0);

@@ -68,6 +68,10 @@ pub(crate) fn suite() -> Suite {
             "a_directory_replaced_after_a_move_is_noticed",
             damage::replaced_after_move,
         ),
+        cluster_case(
+            "a_move_hides_no_recreated_volume",
+            damage::recreated_before_move,
+        ),
         cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
         cluster_case("prunes_keep_protected_data", damage::prunes),
         cluster_case(
