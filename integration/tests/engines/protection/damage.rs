@@ -90,6 +90,32 @@ pub(crate) fn replaced_after_move(lab: &Lab, cluster: &mut Cluster) -> Result<()
     Ok(())
 }
 
+/// The next manager must not finish a move with an empty directory.
+pub(crate) fn replaced_during_move(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    // It ignores SIGTERM, which keeps the move waiting.
+    cluster.ok("run -d --stop-timeout 15 -v data:/v busybox sleep 1000")?;
+    let is_second = wait_for_copy(&manager, "data")?.standby.as_deref() == Some("host2");
+    let target = if is_second { "host3" } else { "host2" };
+    cluster
+        .flotilla(&format!("volume move data {target} --detach"))?
+        .ok()?;
+    cluster.manager.kill()?;
+    lab.host(0)
+        .shell("cd /var/lib/docker/volumes/data && mv _data disk && mkdir _data")?;
+    cluster.manager.start_again()?;
+    wait::until_true("the move to fail", TIMEOUT, || {
+        Ok(cluster.manager.log().contains("volume move aborted"))
+    })?;
+    wait::until_true("a promotion", TIMEOUT, || {
+        cluster.flotilla("volume promote data")?.ok().map(|_| true)
+    })?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == expected);
+    Ok(())
+}
+
 /// A move must not let a new, empty volume pass for the one that was backed up.
 pub(crate) fn recreated_before_move(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let host = lab.host(0);

@@ -72,6 +72,10 @@ pub(crate) fn suite() -> Suite {
             "a_move_hides_no_recreated_volume",
             damage::recreated_before_move,
         ),
+        cluster_case(
+            "a_directory_replaced_during_a_move_stays",
+            damage::replaced_during_move,
+        ),
         cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
         cluster_case("prunes_keep_protected_data", damage::prunes),
         cluster_case(

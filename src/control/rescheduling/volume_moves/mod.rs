@@ -367,10 +367,18 @@ impl Rescheduler {
             volumes: &moving.volumes - &flushed,
             ..moving.clone()
         };
+        // The source may have rebooted without its disk since the move began, and may mount it at any time.
+        let check_source = || async {
+            let copied = protected(&self.core.cluster(), rest.volumes.clone());
+            let settled = self.core.settle_volumes(from, copied).await;
+            settled.map_err(|error| error.to_string())
+        };
         if !rest.volumes.is_empty() {
+            check_source().await?;
             self.copy_archives(&rest, [from, to], progress).await?;
         }
-        self.record_directories(term, &rest).await;
+        let (checked, ()) = tokio::join!(check_source(), self.record_directories(term, &rest));
+        checked?;
         to.reread(ListKind::Volumes).await;
         // A start from before the move may still be in progress, so this precedes the last check.
         let until_unchanged = self.until_unchanged(term, moving);
