@@ -183,7 +183,8 @@ fn warning_after_loss(access: &Access<'_>, new: &[SnapshotId]) -> Result<String>
     );
     Ok(match ids.is_empty() {
         true => {
-            "the repository had lost data, which was uploaded again: check its storage".to_owned()
+            "the repository had lost data, which is back or was uploaded again: check its storage"
+                .to_owned()
         }
         false => format!(
             "the repository has lost data, so no snapshot expires until it is back, or until those that lack it \

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{panic, thread};
 
 use flotilla_agent::identity::Identity;
 use flotilla_switch_protocol::agent::Secret;
@@ -42,10 +43,32 @@ pub(super) struct Order {
 pub fn run_worker() -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     limit_cpus()?;
+    ignore_abandoned_tree_loaders();
     let order: Order = serde_json::from_reader(io::stdin().lock())?;
     let result = execute(&order).map_err(|error| error.to_string());
     io::stdout().write_all(&serde_json::to_vec(&result)?)?;
     io::stdout().flush()
+}
+
+/// When `rustic_core` meets a tree that it cannot read, it returns an error and abandons the threads that load the others.
+/// They then panic, which would abort the worker before it has handled that error. Nothing waits for them.
+fn ignore_abandoned_tree_loaders() {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        let is_loader = info
+            .location()
+            .is_some_and(|it| it.file().ends_with("blob/tree.rs"));
+        if is_loader
+            && info
+                .payload_as_str()
+                .is_some_and(|it| it.contains("SendError"))
+        {
+            loop {
+                thread::park();
+            }
+        }
+        report(info);
+    }));
 }
 
 fn limit_cpus() -> io::Result<()> {

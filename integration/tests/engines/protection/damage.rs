@@ -134,6 +134,39 @@ pub(crate) fn recreated_before_move(lab: &Lab, cluster: &mut Cluster) -> Result<
     is_refused(cluster, "volume restore data", "name a snapshot")
 }
 
+/// The packs of the latest backup disappear, and return after the next one.
+pub(crate) fn missing_packs(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let directory = format!("/srv/missing-{}", std::process::id());
+    let shell = |script: &str| lab.host(1).shell(&format!("cd {directory} && {script}"));
+    // The snapshots of the cluster's state lose their packs too.
+    let password = cluster.manager.data().with_file_name("password");
+    std::fs::write(&password, super::PASSWORD)?;
+    let repository = format!(
+        "volume repository host2:{directory} --password-file {}",
+        password.display()
+    );
+    cluster.flotilla(&repository)?.ok()?;
+    cluster.ok("volume create host1/data")?;
+    let back_up = |change: &str| {
+        in_volume(cluster, "data", change)?;
+        cluster.flotilla("volume backup data")
+    };
+    back_up("seq 1000 >file")?.ok()?;
+    shell("find data -type f >earlier")?;
+    back_up("seq 2000 >file")?.ok()?;
+    shell(
+        "find data -type f | grep -vFf earlier >latest && tar cf away.tar -T latest && xargs rm <latest",
+    )?;
+    contains(&back_up("seq 3000 >file")?.error_text()?, "restic forget")?;
+    shell("tar xf away.tar")?;
+    contains(&back_up("true")?.error_text()?, "which is back")?;
+    back_up("true")?.ok()?;
+    let expected = in_volume(cluster, "data", DESCRIBE)?;
+    cluster.flotilla("volume restore data --to copy")?.ok()?;
+    ensure!(in_volume(cluster, "copy", DESCRIBE)? == expected);
+    Ok(())
+}
+
 /// The kernel reports a failed write only to the first process that syncs the file.
 pub(crate) fn writeback_error(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let host = lab.host(0);

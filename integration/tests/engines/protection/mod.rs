@@ -76,6 +76,10 @@ pub(crate) fn suite() -> Suite {
             "a_directory_replaced_during_a_move_stays",
             damage::replaced_during_move,
         ),
+        cluster_case(
+            "backups_continue_without_the_latest_packs",
+            damage::missing_packs,
+        ),
         cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
         cluster_case("prunes_keep_protected_data", damage::prunes),
         cluster_case(
