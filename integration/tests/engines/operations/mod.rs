@@ -52,6 +52,10 @@ pub(crate) fn suite() -> Suite {
         ),
         case("replicas_that_share_a_port_are_drained", moves::shared_port),
         case("a_loss_plan_counts_the_managers", moves::only_manager),
+        case(
+            "pruned_images_do_not_pause_an_update",
+            releases::pruned_images,
+        ),
         case("prunes_keep_what_a_service_needs", prunes::of_services),
         case("waiting_and_failed_tasks_are_explained", causes::tasks),
         case(

@@ -122,3 +122,27 @@ pub(super) fn interrupted(lab: &Lab) -> Result<()> {
     update_is(&cluster, "app", "completed")?;
     runs(&cluster, "app", "1/1")
 }
+
+/// The image disappears from two hosts between its arrival and the create, whenever no task runs there.
+pub(super) fn pruned_images(lab: &Lab) -> Result<()> {
+    let cluster = swarm(lab)?;
+    lab.host(0)
+        .docker(&["run", "-d", "busybox", "sleep", "600"])?;
+    cluster.ok(
+        "service create -d --no-resolve-image --name app --constraint node.hostname==host1 --replicas 4 \
+         --stop-grace-period 0s --update-monitor 2s busybox sleep 600",
+    )?;
+    runs(&cluster, "app", "4/4")?;
+    cluster.ok(
+        "service update -d --no-resolve-image --force --constraint-rm node.hostname==host1 \
+         --constraint-add node.hostname!=host1 app",
+    )?;
+    for _ in 0..40 {
+        for host in &lab.hosts()[1..] {
+            // An engine refuses a prune while another operation has the image.
+            drop(host.docker(&["image", "prune", "-af"]));
+        }
+    }
+    update_is(&cluster, "app", "completed")?;
+    runs(&cluster, "app", "4/4")
+}
