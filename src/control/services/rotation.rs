@@ -11,12 +11,15 @@ use api_compat::swarm::task_files::TaskFile;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
 use flotilla_model::{Caller, FileId, Key, Placement, RequestId, ServiceFile, ServiceId, Task};
-use flotilla_planner::requests::services::rotation_plan::{may_change, plan};
+use flotilla_planner::requests::services::rotation_plan::{
+    Trial, may_change, plan, reload_order, trial,
+};
 use flotilla_planner::view::View;
 use flotilla_planner::view::services;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cluster, Command, NewFile};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
 use raft_store::Blob;
 
@@ -25,10 +28,13 @@ use crate::Error;
 use crate::leader::log::Proposal;
 use crate::services::task_files::WithFiles;
 
-/// The number of tasks that get their files at once.
+/// The number of tasks of one service that get their files at once.
 const MAX_CONCURRENCY: usize = 16;
 /// Timeout for one task.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the first task has to run after its signal before the others get theirs.
+const TRIAL_PERIOD: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Plan = BTreeMap<ServiceId, RotatedService>;
 
@@ -58,7 +64,10 @@ impl Services {
             };
             let (_, plan) = self.core.term().log.decide(decide).await?;
             let missed = match signal {
-                Some(signal) => self.reload_tasks(&plan, &new, signal).await,
+                Some(signal) => {
+                    self.reload_services(&plan, &new, signal, new.id == known.id)
+                        .await?
+                }
                 None => Vec::new(),
             };
             let mut services: Vec<_> = plan.into_values().collect();
@@ -86,19 +95,75 @@ impl Services {
         Ok(self.sealed_file(id, known.kind, spec))
     }
 
-    /// Returns a sentence for each task that was not reached.
-    async fn reload_tasks(&self, plan: &Plan, new: &NewFile, signal: &str) -> Vec<String> {
-        let cluster = self.core.cluster();
-        let mut reloads = Vec::new();
-        for service in rotated_by(plan, RotatedBy::Signal) {
-            let tasks = cluster.tasks_of(service);
-            reloads.extend(tasks.map(|task| self.reload_in_time(task, new, signal)));
+    /// Returns a sentence for each task that was not reached. Fails if the new data has ended a task.
+    async fn reload_services(
+        &self,
+        plan: &Plan,
+        new: &NewFile,
+        signal: &str,
+        is_repeated: bool,
+    ) -> Result<Vec<String>, Error> {
+        let services = rotated_by(plan, RotatedBy::Signal);
+        let reloads = services.map(|it| self.reload_service(it, new, signal, is_repeated));
+        let missed: Result<Vec<_>, _> = join_all(reloads).await.into_iter().collect();
+        Ok(missed?.concat())
+    }
+
+    /// Reloads one task, and the others once that one has kept running.
+    async fn reload_service(
+        &self,
+        service: ServiceId,
+        new: &NewFile,
+        signal: &str,
+        is_repeated: bool,
+    ) -> Result<Vec<String>, Error> {
+        let failed = || {
+            let name = self
+                .core
+                .cluster()
+                .service(service)
+                .map(|it| it.name.clone());
+            Error::Conflict(format!(
+                "a task of service {} has failed with the new data, so the others keep the old data. Every new task gets \
+                 the new data: see `docker service ps`, and rotate again with corrected data",
+                name.unwrap_or_default()
+            ))
+        };
+        let order = self.core.view(|view| reload_order(view, service));
+        if is_repeated && order.is_restarting {
+            return Err(failed());
         }
-        let missed: Vec<_> = stream::iter(reloads)
-            .buffer_unordered(MAX_CONCURRENCY)
-            .collect()
-            .await;
-        missed.into_iter().flatten().collect()
+        let (mut running, mut missed) = (order.running, Vec::new());
+        while running.len() > 1
+            && let Some(first) = running.pop()
+        {
+            if let Some(why) = self.reload_in_time(&first, new, signal).await {
+                missed.push(why);
+                continue;
+            }
+            match self.watch_trial(&first).await {
+                Trial::Running => break,
+                Trial::Stopped => {}
+                Trial::Failed => return Err(failed()),
+            }
+        }
+        let rest = running.iter().chain(&order.others);
+        let reloads = Vec::from_iter(rest.map(|task| self.reload_in_time(task, new, signal)));
+        let reloads = stream::iter(reloads).buffer_unordered(MAX_CONCURRENCY);
+        missed.extend(reloads.collect::<Vec<_>>().await.into_iter().flatten());
+        Ok(missed)
+    }
+
+    /// Returns how a task does in the time after its signal.
+    async fn watch_trial(&self, task: &Task) -> Trial {
+        let current = || self.core.view(|view| trial(view, task));
+        let mut last = Trial::Running;
+        let ended = poll_until(POLL_INTERVAL, || {
+            last = current();
+            last != Trial::Running
+        });
+        let _ = tokio::time::timeout(TRIAL_PERIOD, ended).await;
+        last
     }
 
     async fn reload_in_time(&self, task: &Task, new: &NewFile, signal: &str) -> Option<String> {

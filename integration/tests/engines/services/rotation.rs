@@ -33,6 +33,7 @@ pub(crate) fn both_ways(lab: &Lab) -> Result<()> {
     by_update(&cluster)?;
     by_signal(&cluster)?;
     during_updates(&cluster)?;
+    bad_data(&cluster)?;
     for host in lab.hosts() {
         ensure!(!has(host.dir(), SECRET)?, "{} has it", host.name());
     }
@@ -73,15 +74,39 @@ fn by_signal(cluster: &Cluster) -> Result<()> {
 /// Tasks stop between the choice of a task and its signal.
 fn during_updates(cluster: &Cluster) -> Result<()> {
     let mut data = String::new();
-    for round in 0..12 {
-        if round % 3 == 0 {
-            cluster
-                .ok("service update -d --no-resolve-image --force --stop-grace-period 0s web")?;
-        }
+    for round in 0..4 {
+        cluster.ok("service update -d --no-resolve-image --force --stop-grace-period 0s web")?;
         data = format!("round-{round}");
         rotate(cluster, "secret rotate --signal HUP key", &data)?.ok()?;
     }
     all_have_read(cluster, &format!("{data}+b"))
+}
+
+/// The tasks exit when they read bad data. Only one of them may get it.
+fn bad_data(cluster: &Cluster) -> Result<()> {
+    cluster.run_with("secret create strict -", b"good")?.ok()?;
+    create(
+        cluster,
+        "--name strict --replicas 3 --restart-delay 1s --secret strict busybox sh -c \
+         'load() { grep -q good /run/secrets/strict || exit 7; }; trap load HUP; load; while :; do sleep 600 & wait; done'",
+    )?;
+    runs(cluster, "strict", "3/3")?;
+    let before = cluster.ok("ps -q -f name=strict.")?;
+    for _ in 0..3 {
+        let refused = rotate(cluster, "secret rotate --signal HUP strict", "bad")?.error_text()?;
+        ensure!(
+            refused.contains("has failed with the new data"),
+            "{refused}"
+        );
+    }
+    let after = cluster.ok("ps -q -f name=strict.")?;
+    ensure!(
+        after.lines().filter(|it| before.contains(it)).count() == 2,
+        "{before}, then {after}"
+    );
+    rotate(cluster, "secret rotate --signal HUP strict", "good again")?.ok()?;
+    runs(cluster, "strict", "3/3")?;
+    cluster.ok("service rm strict").map(drop)
 }
 
 fn settled(cluster: &Cluster, state: &str) -> Result<()> {

@@ -3,15 +3,18 @@
 //! **Invariant**: no job runs because of a rotation, and no task gets a signal for a file that cannot change.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::{self, TaskFile};
-use flotilla_model::ServiceId;
+use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService};
+use flotilla_model::{ServiceId, Task};
 use flotilla_state::{Cluster, NewFile};
 
 use crate::requests::Error;
 use crate::requests::services::spec_change::read;
+use crate::view::{TaskObservation, View, services};
 
 /// Chooses the rotation method for each service that uses the file.
 pub fn plan(
@@ -49,6 +52,73 @@ pub fn may_change(cluster: &Cluster, new: &NewFile, file: &TaskFile<'_>) -> bool
     known.is_some_and(|known| {
         known.is_template || (known.kind == new.kind && known.name == new.name)
     })
+}
+
+/// The tasks of a service that are to get a signal.
+#[derive(Debug)]
+pub struct ReloadOrder {
+    /// Those that run, the newest last. It may be the successor of one that the new data has ended, so it is tried first.
+    pub running: Vec<Arc<Task>>,
+    /// The other live ones.
+    pub others: Vec<Arc<Task>>,
+    /// A task has ended, and no successor runs yet.
+    pub is_restarting: bool,
+}
+
+/// Returns the tasks of a service that are to get a signal.
+pub fn reload_order(view: &View<'_>, service: ServiceId) -> ReloadOrder {
+    let live = view.cluster.tasks_of(service).filter(|it| it.is_live());
+    let (mut running, others): (Vec<_>, Vec<_>) = live
+        .cloned()
+        .partition(|it| services::observe(view, it).is_up());
+    running.sort_by_key(|it| it.number);
+    let is_away = |task: &Task| {
+        matches!(
+            services::observe(view, task),
+            TaskObservation::Unreachable | TaskObservation::Lost
+        )
+    };
+    let all = || view.cluster.tasks_of(service);
+    let awaits_successor = |task: &Arc<Task>| {
+        task.state == TaskState::Failed
+            && task.is_wanted()
+            && !all().any(|it| it.slot == task.slot && it.number > task.number)
+    };
+    let is_restarting =
+        others.iter().any(|it| it.attempts.all > 0 && !is_away(it)) || all().any(awaits_successor);
+    ReloadOrder {
+        running,
+        others,
+        is_restarting,
+    }
+}
+
+/// The state of a task that has got the new data before the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trial {
+    /// Nothing is known to be wrong.
+    Running,
+    /// The cluster has stopped it for another reason, so it proves nothing.
+    Stopped,
+    /// It has ended by itself, or was found unhealthy.
+    Failed,
+}
+
+/// Returns the state of a task's trial.
+pub fn trial(view: &View<'_>, task: &Task) -> Trial {
+    match view.cluster.task(task.service, task.id) {
+        Some(task) if task.is_live() => Trial::Running,
+        Some(task)
+            if task.is_wanted()
+                && matches!(task.state, TaskState::Failed | TaskState::Complete) =>
+        {
+            Trial::Failed
+        }
+        Some(_) => Trial::Stopped,
+        // Without a task history, the record of a failed task is removed at once.
+        None if reload_order(view, task.service).is_restarting => Trial::Failed,
+        None => Trial::Stopped,
+    }
 }
 
 fn check_replaceable(cluster: &Cluster, new: &NewFile, spec: &ServiceSpec) -> Result<(), Error> {
