@@ -1,8 +1,8 @@
 //! `GET /flotilla/v1/decisions/{name}`: why a container or task is where it is, or why it waits.
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::Task;
 use flotilla_model::inventory::Container;
+use flotilla_model::{Task, UpdateState};
 use flotilla_planner::view::services;
 
 use crate::Proxy;
@@ -68,10 +68,17 @@ fn explain_task(proxy: &Proxy, task: &Task) -> Outcome {
             (None, Some(why)) => format!("; the task before it ended with: {why}"),
             (None, None) => String::new(),
         };
+        let update = view
+            .cluster
+            .service(task.service)
+            .and_then(|it| it.update.as_ref());
+        let paused = update
+            .filter(|it| matches!(it.state, UpdateState::Paused | UpdateState::RollbackPaused));
+        let paused = paused.map_or_else(String::new, |it| format!(". Its service: {}", it.message));
         let name = view.container_name_of(task);
         (
             name.unwrap_or_else(|| task.id.to_string()),
-            format!("{}{cause}", shown.state.name()),
+            format!("{}{cause}{paused}", shown.state.name()),
         )
     });
     let Some(mut decision) = proxy.manager.core.explain(&name) else {

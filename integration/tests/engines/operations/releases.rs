@@ -89,7 +89,7 @@ pub(super) fn secret(lab: &Lab) -> Result<()> {
         "{}",
         cluster.ok("service ps app")?
     );
-    Ok(())
+    mentions("update paused", || cluster.flotilla("explain app")?.ok())
 }
 
 pub(super) fn interrupted(lab: &Lab) -> Result<()> {
