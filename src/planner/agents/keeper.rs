@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use api_compat::extensions::labels;
 use flotilla_model::{Arrival, Hold, NodeId};
 use flotilla_state::{VOLUME_RECOVERY, protection, superseded, volume_holds};
 use flotilla_switch_protocol::agent::Kind;
@@ -204,11 +205,17 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
     }
 }
 
-/// Has the keepers that run anyway report the directories of the volumes that have, or are about to get, a backup.
+/// Has the keepers report the directories of the volumes that have, or are about to get, a backup. A keeper stays between
+/// manual backups too, because its records would go with it, unless a user has turned the backups off.
 fn add_backup_directories(view: &View<'_>, draft: &mut Draft) {
     for volume in protection::volumes(view.cluster).filter(|it| it.protection.backed_up.is_some()) {
-        if let Some(own) = volume.primary().and_then(|it| draft.nodes.get_mut(&it)) {
-            own.inspected.insert(volume.spec.name.clone());
+        let is_off = volume.options().backup.is_none()
+            && volume.protection.overrides.contains_key(labels::BACKUP);
+        if let Some(node) = volume
+            .primary()
+            .filter(|it| !is_off || draft.nodes.contains_key(it))
+        {
+            draft.on(node).inspected.insert(volume.spec.name.clone());
         }
     }
     for own in draft.nodes.values_mut() {

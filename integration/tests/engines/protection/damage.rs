@@ -90,6 +90,23 @@ pub(crate) fn replaced_after_move(lab: &Lab, cluster: &mut Cluster) -> Result<()
     Ok(())
 }
 
+/// Nothing but its earlier backup calls for a keeper on the volume's node.
+pub(crate) fn unmounted_between_manual_backups(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    use_directory(
+        cluster,
+        &format!("host2:/srv/manual-{}", std::process::id()),
+    )?;
+    cluster.ok("volume create host1/data")?;
+    in_volume(cluster, "data", FILL)?;
+    cluster.flotilla("volume backup data")?.ok()?;
+    wait::until_true("the repository's idle keeper to leave", TIMEOUT, || {
+        Ok(lab.host(1).shell(&format!("ls {KEEPERS_VOLUME}")).is_err())
+    })?;
+    lab.host(0)
+        .shell("cd /var/lib/docker/volumes/data && mv _data disk && mkdir _data")?;
+    is_refused(cluster, "volume backup data", "not mounted")
+}
+
 /// The next manager must not finish a move with an empty directory.
 pub(crate) fn replaced_during_move(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let manager = cluster.manager.unix();

@@ -80,6 +80,10 @@ pub(crate) fn suite() -> Suite {
             "backups_continue_without_the_latest_packs",
             damage::missing_packs,
         ),
+        cluster_case(
+            "an_unmounted_disk_replaces_no_manual_backup",
+            damage::unmounted_between_manual_backups,
+        ),
         cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
         cluster_case("prunes_keep_protected_data", damage::prunes),
         cluster_case(
