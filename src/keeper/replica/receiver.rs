@@ -32,10 +32,15 @@ pub(crate) fn receive(
         return Err(io::Error::from(io::ErrorKind::InvalidInput).into());
     }
     let result = check().and_then(|()| {
-        let transaction = store.begin(offers, link.socket.try_clone().ok())?;
+        let mut transaction = store.begin(offers, link.socket.try_clone().ok())?;
         // The copy may have been promoted during the wait for the previous transaction.
         check()?;
-        transfer(transaction, link)
+        let age = transfer(&mut transaction, link)?;
+        // A seal that has been confirmed during the transfer must find the copy as it was reported.
+        transaction.announce_commit();
+        check()?;
+        transaction.commit(age)?;
+        Ok(transaction)
     });
     match result {
         Ok(transaction) => {
@@ -57,7 +62,8 @@ pub(crate) fn receive(
     }
 }
 
-fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> Result<Transaction<'a>> {
+/// Receives the changes, and returns their age.
+fn transfer(transaction: &mut Transaction<'_>, link: &mut Link) -> Result<Duration> {
     let digests = transaction.digests();
     link.respond(&digests)?;
     for number in 0..digests.len() {
@@ -70,7 +76,5 @@ fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> Result<Tra
         }
         transaction.receive(number, link)?;
     }
-    let age: Duration = frame::read(link)?;
-    transaction.commit(age)?;
-    Ok(transaction)
+    Ok(frame::read(link)?)
 }

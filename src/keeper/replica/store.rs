@@ -9,7 +9,7 @@
 //!
 //! **Invariant**: after [`Store::complete_commits`], the volumes of a transaction have either all its changes or none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -56,6 +56,8 @@ pub(crate) struct Store {
     /// Each copy on disk, with its last committed generation.
     generations: Mutex<BTreeMap<String, Option<Generation>>>,
     claims: Claims,
+    /// The copies whose update is being committed.
+    committing: Mutex<BTreeSet<String>>,
     /// The connections that are sending volumes.
     senders: Mutex<BTreeMap<String, TcpStream>>,
 }
@@ -67,6 +69,7 @@ impl Store {
             ids,
             generations: Mutex::default(),
             claims: Claims::default(),
+            committing: Mutex::default(),
             senders: Mutex::default(),
         };
         for volume in files::names_in(&store.directory.join("copies"))? {
@@ -84,7 +87,15 @@ impl Store {
     }
 
     pub(crate) fn generations(&self) -> BTreeMap<String, Option<Generation>> {
-        self.generations.lock().clone()
+        // This comes first, because an update leaves it only after its generation is published.
+        let committing = self.committing.lock().clone();
+        let mut all = self.generations.lock().clone();
+        for name in &committing {
+            if let Some(Some(generation)) = all.get_mut(name) {
+                generation.is_unapplied = true;
+            }
+        }
+        all
     }
 
     /// Begins a transaction. A later user of the volumes closes `sender` instead of waiting for it.
@@ -526,6 +537,12 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Reports the copies as unapplied until the transaction ends, so that no promotion relies on their present health.
+    pub(crate) fn announce_commit(&self) {
+        let volumes = self.parts.iter().map(|it| it.offer.volume.clone());
+        self.store.committing.lock().extend(volumes);
+    }
+
     /// Makes the generation durable. The volume had its content `age` ago.
     pub(crate) fn commit(&mut self, age: Duration) -> Result<()> {
         // The age may have been delayed behind the data.
@@ -589,6 +606,7 @@ impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         for Part { offer, before, .. } in &self.parts {
             self.store.senders.lock().remove(&offer.volume);
+            self.store.committing.lock().remove(&offer.volume);
             let path = self.store.path(&offer.volume);
             // This only frees space. The next transaction starts afresh anyway.
             let _ = match (&self.committed, before) {

@@ -189,6 +189,21 @@ fn a_scrub_does_not_clear_the_damage_that_another_one_has_just_found() {
 }
 
 #[test]
+fn a_copy_is_unapplied_from_the_start_of_a_commit() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    let store = open(&standby);
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+    let is_unapplied = || store.generations()["data"].as_ref().unwrap().is_unapplied;
+    let transaction = store.begin(&offer("first"), None).unwrap();
+    assert!(!is_unapplied());
+    transaction.announce_commit();
+    assert!(is_unapplied());
+    drop(transaction);
+    assert!(!is_unapplied());
+}
+
+#[test]
 fn a_slow_transfer_does_not_make_a_copy_seem_newer() {
     let mut fixture = Fixture::new();
     let standby = fixture.directory.path().join("standby");
