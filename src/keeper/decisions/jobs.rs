@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Outcome, Peer};
+use flotilla_switch_protocol::keeper::{Configuration, Content, Job, Location, Outcome, Peer};
 
 /// The results of the jobs that have started, by ID. `None` while one runs.
 pub type Results = BTreeMap<String, Option<Result<Outcome, String>>>;
@@ -32,11 +32,21 @@ impl Jobs {
             .iter()
             .filter(|(_, job)| is_ready(configuration, job))
         {
-            // A backup could make superseded data the latest snapshot, and a prune could run beside a backup.
-            let is_unsafe = matches!(
-                job,
-                Job::Backup(..) | Job::SaveState(..) | Job::Prune(_) | Job::PruneInPlace(_)
-            );
+            // A backup could make superseded data the latest snapshot, a prune could run beside a backup, and a restore
+            // could overwrite what was written since it was refused.
+            let is_unsafe = match job {
+                Job::Install(it) => matches!(
+                    it.content,
+                    Content::Restored {
+                        overwrite: true,
+                        ..
+                    }
+                ),
+                _ => matches!(
+                    job,
+                    Job::Backup(..) | Job::SaveState(..) | Job::Prune(_) | Job::PruneInPlace(_)
+                ),
+            };
             if configuration.is_stored && is_unsafe {
                 let why = || {
                     Some(Err(
@@ -102,7 +112,7 @@ fn is_ready(configuration: &Configuration, job: &Job) -> bool {
 #[cfg(test)]
 mod tests {
     use flotilla_switch_protocol::agent::{PublicKey, Secret};
-    use flotilla_switch_protocol::keeper::Repository;
+    use flotilla_switch_protocol::keeper::{Installation, Repository};
 
     use super::*;
 
@@ -144,6 +154,15 @@ mod tests {
         stored
             .jobs
             .insert("2".to_owned(), Job::Flush(Default::default()));
+        let overwrite = Installation {
+            volume: "data".to_owned(),
+            labels: BTreeMap::new(),
+            content: Content::Restored {
+                job: String::new(),
+                overwrite: true,
+            },
+        };
+        stored.jobs.insert("3".to_owned(), Job::Install(overwrite));
         let started = Vec::from_iter(jobs.start_new(&stored).into_iter().map(|it| it.id));
         assert_eq!(started, ["2"]);
         assert!(matches!(jobs.results()["1"], Some(Err(_))));
