@@ -281,6 +281,12 @@ impl Protector {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let promotion = self.describe(term, candidate)?;
+        if because == MoveReason::Lost {
+            // The node may have renewed its lease, and written on, before the seal arrived.
+            self.check_all(term, candidate, |view, statuses, volume| {
+                failover::why_not_if_lost(view, statuses, volume).map_or(Ok(()), Err)
+            })?;
+        }
         self.switch(term, candidate, seal, because, caller).await?;
         let Promotion {
             from,
