@@ -60,7 +60,12 @@ pub fn plan(
                 Some(own) => !own.jobs.contains_key(id),
                 None => !has_keeper(view, *node),
             };
-            if is_new && !statuses.contains_key(&server) {
+            // That keeper was idle, and may have been on its way out when the job began.
+            let is_running = statuses
+                .get(node)
+                .is_some_and(|it| it.jobs.get(id) == Some(&None));
+            let has_lost_server = is_running && !has_keeper(view, server);
+            if (is_new || has_lost_server) && !statuses.contains_key(&server) {
                 draft.on(*node).jobs.remove(id);
             }
         }

@@ -422,6 +422,36 @@ fn a_former_standby_keeps_its_copy_until_the_new_one_is_verified() {
 }
 
 #[test]
+fn a_running_job_is_withdrawn_while_its_repository_has_no_keeper() {
+    use flotilla_switch_protocol::agent::Secret;
+    use flotilla_switch_protocol::keeper::{Job, Outcome, Repository};
+
+    let world = world("auto");
+    let location = Location::Directory {
+        node: node(3).to_string(),
+        path: "/srv".to_owned(),
+    };
+    let job = Job::Prune(Repository {
+        location,
+        key: Secret(String::new()),
+    });
+    let jobs = [("1".to_owned(), (node(1), job))].into();
+    for (result, is_kept) in [(None, false), (Some(Ok(Outcome::Done)), true)] {
+        let status = Status {
+            jobs: [("1".to_owned(), result)].into(),
+            ..idle()
+        };
+        let statuses = [(node(1), status)].into();
+        let plan =
+            world.view(|view| crate::agents::keeper::plan(view, &statuses, &jobs, |_| false));
+        let crate::agents::Configuration::Keeper(own) = &plan[&node(1)] else {
+            panic!("{plan:?}");
+        };
+        assert_eq!(own.jobs.contains_key("1"), is_kept);
+    }
+}
+
+#[test]
 fn a_full_disk_does_not_block_a_promotion() {
     let mut world = world("auto");
     let disk = Disk {
