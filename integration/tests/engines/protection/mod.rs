@@ -2,6 +2,7 @@
 
 mod backups;
 mod damage;
+mod directories;
 mod examples;
 mod fences;
 mod hangs;
@@ -63,18 +64,21 @@ pub(crate) fn suite() -> Suite {
             replicas::leaving_keeper,
         ),
         cluster_case("a_damaged_standby_is_repaired", damage::standby),
-        cluster_case("an_unmounted_disk_replaces_no_copy", damage::unmounted_disk),
+        cluster_case(
+            "an_unmounted_disk_replaces_no_copy",
+            directories::unmounted_disk,
+        ),
         cluster_case(
             "a_directory_replaced_after_a_move_is_noticed",
-            damage::replaced_after_move,
+            directories::replaced_after_move,
         ),
         cluster_case(
             "a_move_hides_no_recreated_volume",
-            damage::recreated_before_move,
+            directories::recreated_before_move,
         ),
         cluster_case(
             "a_directory_replaced_during_a_move_stays",
-            damage::replaced_during_move,
+            directories::replaced_during_move,
         ),
         cluster_case(
             "backups_continue_without_the_latest_packs",
@@ -82,7 +86,7 @@ pub(crate) fn suite() -> Suite {
         ),
         cluster_case(
             "an_unmounted_disk_replaces_no_manual_backup",
-            damage::unmounted_between_manual_backups,
+            directories::unmounted_between_manual_backups,
         ),
         cluster_case("a_backup_hides_no_disk_error", damage::writeback_error),
         cluster_case("prunes_keep_protected_data", damage::prunes),

@@ -18,6 +18,7 @@
 mod copy;
 mod digest;
 mod helper;
+mod keepers;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +35,7 @@ use flotilla_planner::overlay::protocol::keeper::Job;
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::either;
-use flotilla_state::protection::{self, ProtectionStep};
-use flotilla_state::{Cluster, Command, MoveReason, volume_moves};
+use flotilla_state::{Cluster, Command, MoveReason, protection, volume_moves};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
@@ -48,13 +48,12 @@ use crate::job_error::JobError;
 use crate::leader::term::Term;
 use copy::{Place, Progress};
 use helper::{Access, in_time};
+use keepers::protected;
 
 /// Timeout for one start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a move waits for client changes to its containers.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the stopped containers wait for the keeper of the target node.
-const KEEPER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of rounds in which containers are restarted, since they may depend on each other.
 const START_ROUNDS: usize = 5;
 
@@ -398,64 +397,6 @@ impl Rescheduler {
         switched.map_err(|error| error.to_string())
     }
 
-    /// Has the target's keeper record the directories of the protected volumes before they are used, so that it notices
-    /// if one is replaced. A keeper that fails does not prevent the move.
-    async fn record_directories(&self, term: &Term, moving: &VolumeMove) {
-        let protected = protected(&self.core.cluster(), moving.volumes.clone());
-        if protected.is_empty() {
-            return;
-        }
-        let job = self
-            .core
-            .run_on_keeper(term, moving.to, Job::Settle(protected));
-        let outcome = tokio::time::timeout(KEEPER_TIMEOUT, job).await;
-        if !matches!(outcome, Ok(Ok(_))) {
-            tracing::warn!(
-                ?outcome,
-                "the new node's keeper has not checked the moved volumes"
-            );
-        }
-    }
-
-    /// Sends the last changes of the volumes whose standby is the destination, and verifies their copies. Returns those
-    /// volumes.
-    async fn flush(&self, term: &Term, moving: &VolumeMove) -> Result<BTreeSet<String>, Error> {
-        let cluster = self.core.cluster();
-        let pairing = |name: &String| {
-            let standby =
-                protection::standby_of(&cluster, name).filter(|it| it.node == moving.to)?;
-            Some((name.clone(), standby.pairing))
-        };
-        let pairings: BTreeMap<_, _> = moving.volumes.iter().filter_map(pairing).collect();
-        let volumes: BTreeSet<_> = pairings.keys().cloned().collect();
-        if !volumes.is_empty() {
-            let flush = || {
-                self.core
-                    .run_on_keeper(term, moving.from, Job::Flush(volumes.clone()))
-            };
-            let scrub = || {
-                self.core
-                    .run_on_keeper(term, moving.to, Job::Scrub(volumes.clone()))
-            };
-            flush().await?;
-            if let Err(error) = scrub().await {
-                tracing::warn!(%error, "repairing a standby copy before a move");
-                flush().await?;
-                scrub().await?;
-            }
-        }
-        for (name, pairing) in pairings {
-            let step = ProtectionStep::Flushed {
-                pairing,
-                id: moving.id,
-            };
-            self.core
-                .commit_in(term, Command::ProtectVolume { name, step })
-                .await?;
-        }
-        Ok(volumes)
-    }
-
     /// Copies volumes through the manager.
     async fn copy_archives(
         &self,
@@ -678,10 +619,4 @@ impl Rescheduler {
         let copying = copying.filter(|one| Some(one.id) != except);
         copying.map(|one| one.id.to_string()).collect()
     }
-}
-
-/// Returns those of the volumes that have a standby or backups.
-fn protected(cluster: &Cluster, mut names: BTreeSet<String>) -> BTreeSet<String> {
-    names.retain(|name| (cluster.volume(Realm::DEFAULT, name)).is_some_and(|it| it.is_protected()));
-    names
 }
