@@ -21,7 +21,9 @@ pub struct Agent {
     /// Its keys, once it has started.
     pub keys: Option<Keys>,
     generation: u32,
-    pub(super) revision: u64,
+    revision: u64,
+    /// The number of configurations that it has accepted.
+    pub(super) updates: u64,
     configuration: Value,
     pub(super) keeper_status: Option<keeper::Status>,
 }
@@ -35,6 +37,7 @@ impl Agent {
             keys: None,
             generation: body["Cmd"][2].as_str()?.parse().ok()?,
             revision: 0,
+            updates: 0,
             configuration: Value::Null,
             keeper_status: None,
         }))
@@ -122,7 +125,7 @@ impl Engine {
                 Kind::Tunnel => filled(new.configuration, agent.tunnel())?,
                 Kind::Keeper | Kind::Sockets => new.configuration,
             };
-            agent.revision = new.revision;
+            (agent.revision, agent.updates) = (new.revision, agent.updates + 1);
             let key = [id.as_bytes().get(..24)?, &new.revision.to_be_bytes()].concat();
             let key = PublicKey(key.try_into().ok()?);
             if agent.phase == Phase::Starting {

@@ -13,8 +13,8 @@ pub struct KeeperRun {
     pub id: String,
     /// When that was started, in nanoseconds since 1970.
     pub started: Option<i64>,
-    /// The revision of its configuration.
-    pub revision: u64,
+    /// The number of configurations that it has accepted. A new leader may repeat a revision.
+    pub updates: u64,
 }
 
 impl Engine {
@@ -27,7 +27,7 @@ impl Engine {
             ((agent.kind, agent.phase) == (Kind::Keeper, Phase::Active)).then(|| KeeperRun {
                 id: container.id.clone(),
                 started: container.started,
-                revision: agent.revision,
+                updates: agent.updates,
             })
         })
     }

@@ -242,8 +242,8 @@ impl Keepers {
         };
         let mut process = (own.process.take())
             .unwrap_or_else(|| Process::start(run.clone(), configuration(), &mut own.node, now));
-        if process.run.revision != run.revision {
-            (process.configuration, process.run.revision) = (configuration(), run.revision);
+        if process.run.updates != run.updates {
+            (process.configuration, process.run.updates) = (configuration(), run.updates);
         }
         let status = process.step(&mut own.node, self);
         host.engine.set_keeper_status(&run.id, Some(status));
