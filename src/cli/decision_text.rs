@@ -17,11 +17,11 @@ pub(super) fn text(decision: &Decision) -> String {
         text.push('\n');
     };
     line(format!(
-        "{} {outcome}, decided {} by {} among {} nodes",
+        "{} {outcome}, decided {} by {} among {}",
         decision.container,
         decision.at.strftime("%Y-%m-%d %H:%M:%S UTC"),
         decision.strategy,
-        decision.nodes
+        pluralize(decision.nodes, "node")
     ));
     if let Some(since) = &decision.since {
         line(since.clone());
