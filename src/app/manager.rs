@@ -127,6 +127,11 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
     };
     let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
     manager.start_monitoring();
+    let ports = tcp_ports(&listeners, dashboard_listener.as_ref().map(|it| &it.0));
+    let recorder = Arc::clone(&manager);
+    tasks.spawn_until_stopped(tracing::info_span!("listeners"), async move {
+        recorder.nodes.keep_listeners_recorded(ports).await;
+    });
     manager.protector.set_state_source(state_source(&managers));
     apply_config(&config, &manager).await?;
     enable_services(&config, &manager).await;
@@ -430,6 +435,16 @@ async fn tls(config: &Config, manager: &Arc<Manager>) -> Result<Option<Arc<Serve
         None => Server::of_cluster(Arc::clone(&manager.core) as _, config.tls_names.clone())?,
     };
     Ok(Some(Arc::new(server)))
+}
+
+/// Returns the ports of the API and the dashboard.
+fn tcp_ports(listeners: &[Listener], dashboard: Option<&Dashboard>) -> BTreeSet<u16> {
+    let addresses = listeners.iter().filter_map(|listener| match listener {
+        Listener::Tcp(listener) | Listener::Tls(listener) => listener.local_addr().ok(),
+        Listener::Unix(..) => None,
+    });
+    let addresses = addresses.chain(dashboard.map(|dashboard| dashboard.address));
+    addresses.map(|address| address.port()).collect()
 }
 
 /// Returns the address advertised to remote clients: the first of `names`, or the machine's own.

@@ -100,6 +100,9 @@ pub struct PortClaim {
     /// The group whose containers share this ingress port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// The ingress port that leads here, if another replica held that number on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub substitutes: Option<u16>,
 }
 
 /// The source of a port's number.

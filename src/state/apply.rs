@@ -6,7 +6,7 @@ use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
-    files, images, managers, monitoring, moves, nodes, placements, promotion, protection, replaced,
+    files, images, managers, monitoring, moves, nodes, placements, port_owners, promotion, protection, replaced,
     restarts, rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_holds,
     volume_moves, volumes,
 };
@@ -143,6 +143,9 @@ impl Cluster {
                 node,
                 sockets,
             } => managers::locate_manager(self, manager, node, sockets),
+            Command::SetListeners { manager, ports } => {
+                Ok(port_owners::set_listeners(self, manager, ports))
+            }
             Command::RemoveNode { node, force } => nodes::remove_node(self, node, force)
                 .inspect(|_| monitoring::forget_node(self, node)),
             Command::RetireEngine { endpoint } => nodes::retire_engine(self, endpoint),

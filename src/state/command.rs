@@ -21,7 +21,7 @@ use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
 use crate::{
     ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
-    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES,
+    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES,
     SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES, TaskStep,
     TeamStep, UPLOADS, VOLUME_RECOVERY,
 };
@@ -196,6 +196,13 @@ pub enum Command {
         /// The directory of the manager's sockets for containers, as a path on the engine's host.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sockets: Option<String>,
+    },
+    /// Records the ports of a manager's API and dashboard, so that no team publishes them.
+    SetListeners {
+        /// The manager.
+        manager: ManagerId,
+        /// The TCP ports. None are left of a manager that was removed.
+        ports: BTreeSet<u16>,
     },
     /// Deletes a node. Rejected while the node has placements, unless `force` is set.
     RemoveNode {
@@ -716,6 +723,7 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::SetListeners { .. } => OWNERS,
             Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
             Self::LoseVolume { .. }
             | Self::HoldUnknownVolume { .. }

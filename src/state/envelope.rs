@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 10;
+pub const FEATURE_LEVEL: u32 = 11;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -54,6 +54,8 @@ pub const SAFE_UPDATES: u32 = 10;
 pub const TASK_PORTS: u32 = 10;
 /// The feature level at which stored times follow a change of the leader's clock.
 pub const TIME_CHANGES: u32 = 10;
+/// The feature level that adds the owners of ports, changes of owners, users and the builders of teams.
+pub const OWNERS: u32 = 11;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

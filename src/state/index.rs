@@ -9,11 +9,12 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Slot, SocketScope,
+    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot, SocketScope,
     Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
+use crate::port_owners::PortOwners;
 use crate::ports::PortTable;
 use crate::service_networks::referenced_networks;
 
@@ -40,6 +41,7 @@ pub(super) struct Index {
     /// The number of placements on each node that have a scoped socket.
     pub(super) sockets: OrdMap<(NodeId, SocketScope), u32>,
     pub(super) ports: PortTable,
+    pub(super) port_owners: PortOwners,
     by_node: OrdSet<(NodeId, RequestId)>,
     /// Placements whose containers do not exist yet.
     pub(super) unbound: OrdSet<RequestId>,
@@ -175,6 +177,7 @@ impl Index {
             }
         }
         self.ports.add(placement);
+        self.port_owners.add_placement(placement);
         self.count_for_team(placement, Resources::saturating_add);
     }
 
@@ -266,18 +269,18 @@ impl Index {
             }
         }
         self.ports.remove(placement);
+        self.port_owners.remove_placement(placement);
         self.count_for_team(placement, Resources::saturating_sub);
     }
 
     pub(super) fn add_service(&mut self, service: &Service) {
         let id = || service.id;
         self.service_names.insert(service.name.clone(), id());
-        for (port, is_ingress) in published(service) {
-            match is_ingress {
-                true => drop(self.ingress.insert((port, id()))),
-                false => drop(self.host_ports.insert((port, id()))),
-            }
+        for port in published(service) {
+            self.services_by_port(port)
+                .insert(((port.protocol, port.published), id()));
         }
+        self.port_owners.add_service(service);
         let addresses = service.addresses.iter();
         self.service_addresses
             .extend(addresses.map(|(network, address)| ((*network, *address), service.id)));
@@ -287,17 +290,24 @@ impl Index {
 
     pub(super) fn remove_service(&mut self, service: &Service) {
         self.service_names.remove(&service.name);
-        for (port, is_ingress) in published(service) {
-            match is_ingress {
-                true => drop(self.ingress.remove(&(port, service.id))),
-                false => drop(self.host_ports.remove(&(port, service.id))),
-            }
+        for port in published(service) {
+            self.services_by_port(port)
+                .remove(&((port.protocol, port.published), service.id));
         }
+        self.port_owners.remove_service(service);
         for (network, address) in &service.addresses {
             self.service_addresses.remove(&(*network, *address));
         }
         for network in referenced_networks(service) {
             self.service_networks.remove(&(network, service.id));
+        }
+    }
+
+    fn services_by_port(&mut self, port: &ServicePort) -> &mut OrdSet<((Protocol, u16), ServiceId)> {
+        if port.is_ingress {
+            &mut self.ingress
+        } else {
+            &mut self.host_ports
         }
     }
 
@@ -369,26 +379,24 @@ impl Index {
 }
 
 /// Decrements a count, and removes it at zero.
-fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
+pub(super) fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
     match counts.get(&key).copied() {
         Some(count) if count > 1 => drop(counts.insert(key, count - 1)),
         Some(_) | None => drop(counts.remove(&key)),
     }
 }
 
-/// Returns a service's numbered ports, including those that a rollback would restore. The flag is true for ingress
-/// ports.
-fn published(service: &Service) -> impl Iterator<Item = ((Protocol, u16), bool)> {
+/// Returns a service's numbered ports, including those that a rollback would restore.
+pub(super) fn published(service: &Service) -> impl Iterator<Item = &ServicePort> {
     let may_roll_back = service
         .update
         .as_ref()
         .is_some_and(|one| one.completed_at.is_none());
     let previous = service.previous.as_ref().filter(|_| may_roll_back);
     let specs = [Some(&service.spec), previous].into_iter().flatten();
-    let ports = specs
+    specs
         .flat_map(|spec| &spec.ports)
-        .filter(|port| port.published != 0);
-    ports.map(|port| ((port.protocol, port.published), port.is_ingress))
+        .filter(|port| port.published != 0)
 }
 
 /// Skips zero counts.

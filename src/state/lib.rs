@@ -33,6 +33,7 @@ mod networks;
 mod node_numbers;
 mod nodes;
 mod placements;
+mod port_owners;
 mod ports;
 mod promotion;
 pub mod protection;
@@ -59,6 +60,7 @@ pub mod volume_holds;
 pub mod volume_moves;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use flotilla_model::files::{Origin, Upload};
@@ -83,7 +85,7 @@ pub use command::{
 pub use deferred::DeferredJob;
 pub use envelope::{
     ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
-    NEWER_SETTINGS, OVERLAYS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
+    NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
     TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
 };
 pub use files::NewFile;
@@ -161,6 +163,8 @@ pub struct Cluster {
     /// The dashboard sessions that were ended early, until they would have expired.
     signed_out: OrdMap<Digest, Timestamp>,
     audit_marks: OrdMap<ManagerId, AuditMark>,
+    /// The TCP ports of each manager's API and dashboard.
+    listeners: OrdMap<ManagerId, BTreeSet<u16>>,
     monitoring: Arc<monitoring::Monitoring>,
     /// The current generation of join tokens.
     join_generation: u64,

@@ -29,6 +29,7 @@ pub(super) fn reserve(
     }
     check_schedulable(cluster, reservation.node)?;
     teams::check_ownership(cluster, realm, &reservation)?;
+    cluster.check_container_ports(reservation.team.as_ref(), &reservation.ports)?;
     check_reservation(cluster, realm, &reservation)?;
     check_chosen_unique(cluster, request, &reservation.ports)?;
     check_ports_free(cluster, reservation.node, request, reservation.ports.iter())?;

@@ -4,7 +4,7 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::GenericShortfall;
 use flotilla_model::{
     Availability, ClusterId, ContainerId, Digest, FileId, ManagerId, NameKind, NetworkId, NodeId,
-    NodeName, NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall, TeamName,
+    NodeName, NodeStatus, Protocol, PublishedPort, RequestId, Serial, ServiceId, Shortfall, TeamName,
 };
 use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
@@ -149,6 +149,19 @@ pub enum Refusal {
         team: TeamName,
         /// The kind and name of the object.
         object: String,
+    },
+    /// A port has another owner.
+    #[error(
+        "port {number}/{protocol} belongs to {}: publish another port",
+        owner.as_ref().map_or_else(|| "another owner".to_owned(), |team| format!("team {team}"))
+    )]
+    PortOwned {
+        /// The protocol.
+        protocol: Protocol,
+        /// The number.
+        number: u16,
+        /// The team that has it, if the requester may know.
+        owner: Option<TeamName>,
     },
     /// The team has too little of its quota left.
     #[error(

@@ -156,13 +156,15 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Returns an error if a port conflicts with another service. Services may share a host-mode port unless it is also
-    /// an ingress port. Only routed services may share an ingress port.
+    /// Returns an error if a port has another owner, or conflicts with another service. Services may share a host-mode
+    /// port unless it is also an ingress port. Only routed services may share an ingress port.
     pub fn check_published_free(
         &self,
         id: ServiceId,
+        team: Option<&TeamName>,
         ports: &[ServicePort],
     ) -> Result<(), Refusal> {
+        self.check_service_ports(team, ports)?;
         let other = |holder: &&Arc<Service>| holder.id != id;
         for port in ports.iter().filter(|port| port.published != 0) {
             let key = (port.protocol, port.published);
@@ -250,7 +252,7 @@ pub(super) fn add_service(
     if cluster.service_named(&name).is_some() {
         return Err(Refusal::ServiceNameTaken { name });
     }
-    cluster.check_published_free(id, &wanted.ports)?;
+    cluster.check_published_free(id, team.as_ref(), &wanted.ports)?;
     files::check_files(cluster, &wanted.files)?;
     let version = next_change(cluster);
     put_service(
@@ -313,7 +315,7 @@ pub(super) fn update_service(
                 .restored_after(&before.spec)
         }
     };
-    cluster.check_published_free(id, &service.spec.ports)?;
+    cluster.check_published_free(id, service.team.as_ref(), &service.spec.ports)?;
     // An automatic rollback proceeds even if files are missing. The new tasks then report them.
     if is_kept {
         files::check_files(cluster, &service.spec.files)?;

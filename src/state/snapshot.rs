@@ -2,7 +2,7 @@
 //!
 //! The index is not stored, but rebuilt on restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -76,6 +76,8 @@ struct SnapshotRef<'a> {
     signed_out: Vec<(&'a Digest, &'a Timestamp)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     audit_marks: Vec<(&'a ManagerId, &'a AuditMark)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    listeners: Vec<(&'a ManagerId, &'a BTreeSet<u16>)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     monitoring: Option<StoredMonitoring>,
     join_generation: u64,
@@ -134,6 +136,8 @@ struct Snapshot {
     signed_out: Vec<(Digest, Timestamp)>,
     #[serde(default)]
     audit_marks: Vec<(ManagerId, AuditMark)>,
+    #[serde(default)]
+    listeners: Vec<(ManagerId, BTreeSet<u16>)>,
     #[serde(default)]
     monitoring: StoredMonitoring,
     #[serde(default)]
@@ -252,6 +256,7 @@ impl Cluster {
                 .collect(),
             signed_out: read.signed_out.into_iter().collect(),
             audit_marks: read.audit_marks.into_iter().collect(),
+            listeners: read.listeners.into_iter().collect(),
             monitoring: Arc::new(read.monitoring.into()),
             join_generation: read.join_generation,
             swarm: None,
@@ -317,6 +322,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         teams: cluster.teams.values().collect(),
         signed_out: cluster.signed_out.iter().collect(),
         audit_marks: cluster.audit_marks.iter().collect(),
+        listeners: cluster.listeners.iter().collect(),
         monitoring: cluster.monitoring.stored(),
         join_generation: cluster.join_generation,
         services: services::service_records(cluster),

@@ -1,15 +1,16 @@
-//! Records which node this manager runs on, and where containers there find its socket.
+//! Records which node this manager runs on, where containers there find its socket, and on which ports it listens.
 //!
 //! The manager may itself run in a container and see a different file system than the engine. So it checks through the
 //! engine that the socket directory contains its marker file.
 //!
 //! **Invariant**: an unresponsive engine causes no change.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use flotilla_model::{ManagerId, Node, NodeId};
-use flotilla_state::{Cluster, Command, SERVICES};
+use flotilla_state::{Cluster, Command, OWNERS, SERVICES};
 use futures_util::future::BoxFuture;
 
 use super::Nodes;
@@ -19,6 +20,8 @@ use crate::job_error::JobError;
 
 /// Timeout for the engine's response.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest time between two attempts to record the ports.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Nodes {
     /// Records this machine's node. `sockets` is the directory with the manager's sockets for containers, and a marker
@@ -76,7 +79,25 @@ impl Nodes {
         Some(check_path_probe(&response, &host.info.name).is_ok())
     }
 
-    /// Clears the locations of removed managers.
+    /// Keeps the ports on which this manager listens recorded. Runs until it is cancelled.
+    pub async fn keep_listeners_recorded(&self, ports: BTreeSet<u16>) {
+        let (manager, none) = (self.core.id(), BTreeSet::new());
+        let is_outdated = |cluster: &Cluster| {
+            cluster.feature_level() >= OWNERS
+                && *cluster.listeners().get(&manager).unwrap_or(&none) != ports
+        };
+        loop {
+            self.core.until_state(is_outdated).await;
+            let ports = ports.clone();
+            let command = Command::SetListeners { manager, ports };
+            if let Err(error) = self.core.commit(command).await {
+                tracing::debug!(%error, "failed to record this manager's ports");
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Clears the locations and ports of removed managers.
     pub(crate) async fn forget_all_but(&self, others: &[ManagerId]) -> Result<(), JobError> {
         let is_there = |id: &ManagerId| *id == self.core.id() || others.contains(id);
         let cluster = self.core.cluster();
@@ -88,6 +109,12 @@ impl Nodes {
                 node: None,
                 sockets: None,
             };
+            self.core.commit(command).await?;
+        }
+        let listeners = cluster.listeners().keys().copied();
+        for manager in listeners.filter(|id| !is_there(id)).collect::<Vec<_>>() {
+            let ports = BTreeSet::new();
+            let command = Command::SetListeners { manager, ports };
             self.core.commit(command).await?;
         }
         Ok(())

@@ -193,9 +193,12 @@ impl Services {
                 scheduler.place_task(view, waiting, image, (request, &caller), random)
             })
         })?;
-        // The commit checks this too, but only this error becomes the reason why the task waits.
-        let fits = cluster.check_quota(reserved.team.as_ref(), reserved.claim);
-        fits.map_err(Error::Refused)?;
+        // The commit checks these too, but only this error becomes the reason why the task waits.
+        let team = reserved.team.as_ref();
+        cluster
+            .check_quota(team, reserved.claim)
+            .and_then(|()| cluster.check_container_ports(team, &reserved.ports))
+            .map_err(Error::Refused)?;
         self.volumes.discount_listed(&mut reserved);
         let node = cluster.node(reserved.node).map(AsRef::as_ref);
         // A manager's socket has all rights.

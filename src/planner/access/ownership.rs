@@ -8,8 +8,8 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Grant, Network, Realm, Service, ServiceFile, Team, TeamName};
-use flotilla_state::Cluster;
+use flotilla_model::{Grant, Network, PublishedPort, Realm, Service, ServiceFile, Team, TeamName};
+use flotilla_state::{Cluster, Refusal};
 
 use super::{check_name, refusal};
 use crate::view::{View, called, volumes};
@@ -121,19 +121,44 @@ pub fn check_volume(view: &View<'_>, team: &Team, name: &str) -> Result<(), ApiE
     }
 }
 
+/// Fails if another owner's container publishes the port on a node. The commit does not know the ports of containers that
+/// were created directly on an engine.
+pub fn check_observed_port(
+    view: &View<'_>,
+    team: &Team,
+    protocol: &str,
+    number: u16,
+) -> Result<(), ApiError> {
+    let Some(port) = PublishedPort::on_all(protocol, number) else {
+        return Ok(());
+    };
+    let nodes = view.inventory.nodes();
+    let mut publishers = nodes.filter_map(|node| view.inventory.publisher(&node.info.id, &port));
+    if view.cluster.publishes(&team.name, port.protocol, number)
+        || !publishers.any(|container| is_foreign(view.cluster, Some(&team.name), container))
+    {
+        return Ok(());
+    }
+    let refusal = Refusal::PortOwned {
+        protocol: port.protocol,
+        number,
+        owner: None,
+    };
+    Err(ApiError::forbidden(refusal.to_string()))
+}
+
+/// Returns true if a container has another owner. One that is being removed has none any longer.
+fn is_foreign(cluster: &Cluster, owner: Option<&TeamName>, container: &Container) -> bool {
+    let is_removed = |request| cluster.tombstone(request).is_some();
+    team_of(cluster, container) != owner && !container.request.is_some_and(is_removed)
+}
+
 /// Fails if others have containers in a Compose project. The cluster would place and move them as one.
 pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), ApiError> {
     let members = view
         .inventory
         .labelled(labels::COMPOSE_PROJECT, Some(project));
-    // A container that is being removed has no record any longer.
-    let is_foreign = |it: &Arc<Container>| {
-        team_of(view.cluster, it) != Some(&team.name)
-            && it
-                .request
-                .is_none_or(|request| view.cluster.tombstone(request).is_none())
-    };
-    match members.iter().any(is_foreign) {
+    match members.iter().any(|it| is_foreign(view.cluster, Some(&team.name), it)) {
         true => Err(refusal(
             team,
             format!("the project name {project:.80}"),

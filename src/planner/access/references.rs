@@ -24,6 +24,13 @@ pub fn check_references(
 ) -> Result<(), ApiError> {
     check_project_label(view, team, body)?;
     let host = &body["HostConfig"];
+    for (port, bindings) in members(&host["PortBindings"]) {
+        let protocol = port.split_once('/').map_or("tcp", |(_, protocol)| protocol);
+        let numbers = items(bindings).filter_map(|binding| text(&binding["HostPort"]).parse().ok());
+        for number in numbers {
+            ownership::check_observed_port(view, team, &protocol.to_ascii_lowercase(), number)?;
+        }
+    }
     let binds = items(&host["Binds"]).filter_map(|bind| Some(text(bind).split_once(':')?.0));
     let mounts = items(&host["Mounts"]).filter(|mount| mount["Type"] == "volume");
     let volumes = binds.filter(|source| !source.starts_with('/'));

@@ -148,6 +148,7 @@ fn check_ingress(view: &View<'_>, team: &Team, spec: &ServiceSpec) -> Result<(),
         .filter(|port| port.mode == PublishMode::Ingress)
     {
         let number = port.published;
+        ownership::check_observed_port(view, team, &port.protocol, number)?;
         let is_routed =
             !ingress.routes.is_empty() && port.protocol == "tcp" && ingress.is_http(number);
         if !is_routed || !WEB_PORTS.contains(&number) {

@@ -20,7 +20,7 @@ use super::colocation::ProjectHints;
 use super::explain::recent_decisions::RecentDecisions;
 use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
-use super::ports::host::{Number, Random, port_claims, waiting};
+use super::ports::host::{Number, Publisher, Random, port_claims, waiting};
 use super::{CreateInput, Pin, Refusal, Request, Survival};
 use crate::scheduler::ports::{host, ingress};
 use crate::scheduler::{self, affinities, pins};
@@ -208,12 +208,13 @@ impl Scheduler {
                         [] => waiting(ports),
                         _ => ports,
                     };
-                    let node = chosen.node;
+                    let (node, team) = (chosen.node, input.caller.team.as_ref());
+                    let publisher = Publisher { node, team };
                     let replaced = view.replaced(input).map(|replaced| replaced.request);
                     let mut numbers = ingress::share_ports(
                         view,
                         input.wanted,
-                        node,
+                        publisher,
                         replaced,
                         &mut ports,
                         random,
@@ -221,7 +222,7 @@ impl Scheduler {
                     numbers.extend(host::choose_numbers(
                         view,
                         input.wanted,
-                        node,
+                        publisher,
                         &mut ports,
                         random,
                     )?);

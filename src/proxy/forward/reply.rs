@@ -124,6 +124,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::Refused(
             refusal @ (Refusal::OverQuota { .. }
             | Refusal::NotOwned { .. }
+            | Refusal::PortOwned { .. }
             | Refusal::IssuerRevoked),
         ) => ApiError::forbidden(refusal.to_string()),
         // Matches the engine's status.

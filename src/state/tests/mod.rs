@@ -67,6 +67,7 @@ fn port(number: u16, origin: PortOrigin) -> PortClaim {
         container_port: 80,
         origin,
         group: None,
+        substitutes: None,
     }
 }
 

@@ -93,7 +93,7 @@ fn can_roll_back(context: &ServiceContext<'_>) -> bool {
     let previous = service.previous.as_ref();
     previous.is_some_and(|previous| {
         cluster
-            .check_published_free(service.id, &previous.ports)
+            .check_published_free(service.id, service.team.as_ref(), &previous.ports)
             .is_ok()
     })
 }

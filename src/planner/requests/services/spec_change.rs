@@ -262,7 +262,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                     .next()
                     .is_some()
             };
-            self.cluster.service_at(protocol, *number).is_none()
+            !self.cluster.is_port_owned(protocol, *number)
                 && !has_publisher()
                 && !others.iter().any(is_it)
                 && !(self.is_port_avoided)(protocol, *number)

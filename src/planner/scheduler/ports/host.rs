@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use api_compat::containers::create::{Create, HostPort, NetworkMode, PortChoice, exposed_ports};
 use api_compat::extensions::labels;
 use flotilla_model::{
-    NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy,
+    NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy, TeamName,
 };
 
 use super::ingress::substitute_ports;
@@ -49,12 +49,19 @@ pub struct Number {
     pub number: u16,
 }
 
+/// The node and the owner of a container that needs host ports.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Publisher<'a> {
+    pub(crate) node: NodeId,
+    pub(crate) team: Option<&'a TeamName>,
+}
+
 /// Chooses numbers for ports that allow any number, or any of a range. The numbers are free in the whole cluster
 /// and not in use on the node.
 pub(crate) fn choose_numbers(
     view: &View<'_>,
     wanted: &Create<'_>,
-    node: NodeId,
+    publisher: Publisher<'_>,
     ports: &mut Vec<PortClaim>,
     random: &Random<'_>,
 ) -> Result<Vec<Number>, Unplaceable> {
@@ -64,7 +71,7 @@ pub(crate) fn choose_numbers(
             protocol, address, ..
         } = binding;
         let range = binding.range.unwrap_or(view.policy().random_ports);
-        match free_number(view, node, protocol, address, range, ports, random) {
+        match free_number(view, publisher, protocol, address, range, ports, random) {
             Some(number) => {
                 ports.push(PortClaim {
                     port: PublishedPort {
@@ -75,6 +82,7 @@ pub(crate) fn choose_numbers(
                     container_port: binding.private,
                     origin: PortOrigin::Chosen,
                     group: group(wanted),
+                    substitutes: None,
                 });
                 numbers.push(Number {
                     key: binding.key.to_owned(),
@@ -84,7 +92,14 @@ pub(crate) fn choose_numbers(
             }
             // A range may be fully taken in the cluster and still have a free port on the node when the container
             // starts. The engine decides then.
-            None if binding.range.is_some() => {}
+            None if binding.range.is_some() && publisher.team.is_none() => {}
+            // The engine could choose another owner's port.
+            None if binding.range.is_some() => {
+                return Err(Unplaceable::Conflict(format!(
+                    "all {protocol} ports from {} to {} are taken in the cluster: publish other ports",
+                    range.first, range.last
+                )));
+            }
             None => {
                 return Err(Unplaceable::Conflict(format!(
                     "all {protocol} ports from {} to {} are taken in the cluster: give the port a number, or the managers \
@@ -99,7 +114,7 @@ pub(crate) fn choose_numbers(
 
 pub(crate) fn free_number(
     view: &View<'_>,
-    node: NodeId,
+    Publisher { node, team }: Publisher<'_>,
     protocol: Protocol,
     address: Option<IpAddr>,
     range: RandomPorts,
@@ -120,6 +135,10 @@ pub(crate) fn free_number(
             |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == number;
         !taken.iter().any(is_taken)
             && view.cluster.service_at(protocol, number).is_none()
+            && view
+                .cluster
+                .check_port_owner(team, protocol, number)
+                .is_ok()
             && flotilla_state::task_ports::owner(view.cluster, number).is_none()
             && view.inventory.publisher(&node, &port).is_none()
             && !(random.is_port_avoided)(protocol, number)
@@ -180,6 +199,7 @@ pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
                 container_port: binding.private,
                 origin: PortOrigin::Requested,
                 group: group(wanted),
+                substitutes: None,
             })
         })
         .collect()
@@ -192,6 +212,7 @@ pub fn exposed_claim(port: PublishedPort) -> PortClaim {
         container_port: port.number,
         origin: PortOrigin::Exposed,
         group: None,
+        substitutes: None,
     }
 }
 

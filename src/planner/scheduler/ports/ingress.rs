@@ -7,9 +7,9 @@ use api_compat::containers::create::{Create, HostPort, PortChoice};
 use api_compat::extensions::ingress::IngressPort;
 use api_compat::extensions::labels::is_service_group;
 use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RequestId};
-use flotilla_state::Reservation;
+use flotilla_state::{OWNERS, Reservation};
 
-use super::host::{Number, address};
+use super::host::{Number, Publisher, address};
 use crate::scheduler::ports::host;
 use crate::scheduler::{Pin, Random, Request};
 use crate::view::View;
@@ -19,13 +19,13 @@ use crate::view::View;
 pub(crate) fn share_ports(
     view: &View<'_>,
     wanted: &Create<'_>,
-    node: NodeId,
+    publisher: Publisher<'_>,
     replaced: Option<RequestId>,
     ports: &mut [PortClaim],
     random: &Random<'_>,
 ) -> Vec<Number> {
     let is_held = |claim: &PortClaim| {
-        let holder = view.cluster.ports().holder_on(node, &claim.port);
+        let holder = view.cluster.ports().holder_on(publisher.node, &claim.port);
         holder.is_some_and(|holder| {
             can_be_shared(claim) && holder.group == claim.group && Some(holder.request) != replaced
         })
@@ -45,12 +45,11 @@ pub(crate) fn share_ports(
             continue;
         };
         let range = view.policy().random_ports;
-        let number = host::free_number(view, node, protocol, None, range, ports, random);
+        let number = host::free_number(view, publisher, protocol, None, range, ports, random);
         let (Some(number), Some(claim)) = (number, claim_of(requested, protocol, ports)) else {
             return Vec::new();
         };
-        claim.port.number = number;
-        claim.origin = PortOrigin::Chosen;
+        substitute(view, claim, number);
         shared.push(Number {
             key: binding.key.to_string(),
             index: Some(binding.index),
@@ -98,6 +97,7 @@ pub(crate) fn with_shared_ports<'a>(
 /// Gives a moving replica substitute host ports if another replica holds its own on the new node.
 pub fn substitute_held_ports(view: &View<'_>, reserved: &mut Reservation, random: &Random<'_>) {
     let (node, ports) = (reserved.node, &mut reserved.ports);
+    let team = reserved.team.as_ref();
     let is_held = |claim: &PortClaim| {
         let holder = view.cluster.ports().holder_on(node, &claim.port);
         holder.is_some_and(|holder| holder.group == claim.group)
@@ -110,12 +110,25 @@ pub fn substitute_held_ports(view: &View<'_>, reserved: &mut Reservation, random
         let protocol = ports[at].port.protocol;
         // Without a free number, the state refuses the move.
         if ports[at].origin == PortOrigin::Requested
-            && let Some(number) =
-                host::free_number(view, node, protocol, None, range, ports, random)
+            && let Some(number) = host::free_number(
+                view,
+                Publisher { node, team },
+                protocol,
+                None,
+                range,
+                ports,
+                random,
+            )
         {
-            (ports[at].port.number, ports[at].origin) = (number, PortOrigin::Chosen);
+            substitute(view, &mut ports[at], number);
         }
     }
+}
+
+fn substitute(view: &View<'_>, claim: &mut PortClaim, number: u16) {
+    let requested = std::mem::replace(&mut claim.port.number, number);
+    claim.origin = PortOrigin::Chosen;
+    claim.substitutes = Some(requested).filter(|_| view.cluster.feature_level() >= OWNERS);
 }
 
 fn can_be_substituted(claim: &PortClaim) -> bool {
@@ -272,7 +285,15 @@ mod tests {
             };
             let replaced = replaced.map(request);
             let numbers = world.view(|view| {
-                super::share_ports(view, &wanted, node(1), replaced, &mut ports, &random)
+                let (node, team) = (node(1), None);
+                super::share_ports(
+                    view,
+                    &wanted,
+                    Publisher { node, team },
+                    replaced,
+                    &mut ports,
+                    &random,
+                )
             });
             let at_managers = ingress::write(&shared_ingress_ports(&wanted, &numbers));
             assert_eq!(at_managers, expected, "{service} {bindings}");

@@ -74,6 +74,7 @@ pub(super) fn assign(
             container_port: binding.private,
             origin: PortOrigin::Task,
             group: None,
+            substitutes: None,
         });
     }
     Ok(edited.finish())
@@ -123,7 +124,7 @@ fn available(
     new.chain(former).filter(move |number| {
         let mut publishers = view.cluster.ports().published_on(protocol, *number);
         publishers.next().is_none()
-            && view.cluster.service_at(protocol, *number).is_none()
+            && !view.cluster.is_port_owned(protocol, *number)
             && !(random.is_port_avoided)(protocol, *number)
     })
 }
