@@ -39,6 +39,7 @@ use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
 use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, PublishedPort, Service};
 use flotilla_planner::routing::{self, port_id};
+use flotilla_planner::view::services::nodes_needing_port;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{Stopping, Tasks};
 use flotilla_runtime::wait::either;
@@ -436,11 +437,9 @@ impl IngressServer {
 
     /// Fails with the reason if a container of this machine's own engine publishes the port.
     async fn check_port_free(&self, port: IngressPort) -> Result<(), String> {
-        let cluster = self.manager.cluster();
-        let publishers: Vec<_> = cluster
-            .ports()
-            .published_on(port.protocol, port.number)
-            .collect();
+        let publishers = self
+            .manager
+            .view(|view| nodes_needing_port(view, port.protocol, port.number));
         for node in publishers {
             let host = self.fleet.host(&node);
             if let Some(host) = host

@@ -12,8 +12,8 @@ use imbl::{OrdMap, OrdSet};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PortTable {
     held: OrdMap<Slot, PortHolder>,
-    /// The number of placements on a node that publish a port, whether they hold it now or not.
-    published: OrdMap<(Protocol, u16, NodeId), u32>,
+    /// The placements that publish a port, whether they hold it now or not.
+    published: OrdSet<(Protocol, u16, NodeId, RequestId)>,
     /// Placements that may listen on a port of their node's network. Several may name one port.
     exposed: OrdSet<(Protocol, u16, NodeId, RequestId)>,
 }
@@ -80,12 +80,22 @@ impl PortTable {
 
     /// Returns the nodes with a placement that publishes this number, on any address, whether it runs or not.
     pub fn published_on(&self, protocol: Protocol, number: u16) -> impl Iterator<Item = NodeId> {
-        let first = (protocol, number, NodeId::from_bytes([0; 16]));
-        let publishers = self.published.range(first..);
-        publishers
-            .map(|(key, _)| *key)
+        let mut last = None;
+        let nodes = self.publishers(protocol, number).map(|(node, _)| node);
+        nodes.filter(move |node| last.replace(*node) != Some(*node))
+    }
+
+    /// Returns the placements that publish this number, by node.
+    pub fn publishers(
+        &self,
+        protocol: Protocol,
+        number: u16,
+    ) -> impl Iterator<Item = (NodeId, RequestId)> {
+        let (node, request) = (NodeId::from_bytes([0; 16]), RequestId::from_bytes([0; 16]));
+        self.published
+            .range((protocol, number, node, request)..)
             .take_while(move |key| (key.0, key.1) == (protocol, number))
-            .map(|key| key.2)
+            .map(|key| (key.2, key.3))
     }
 
     /// Returns the first number from `start` that is free cluster-wide and passes `is_acceptable`, wrapping around at the end
@@ -130,10 +140,7 @@ impl PortTable {
 
     pub(super) fn add(&mut self, placement: &Placement) {
         for claim in &placement.ports {
-            *self
-                .published
-                .entry(published(placement, claim))
-                .or_default() += 1;
+            self.published.insert(published(placement, claim));
         }
         self.exposed.extend(exposed(placement));
         for claim in held(placement) {
@@ -151,11 +158,7 @@ impl PortTable {
 
     pub(super) fn remove(&mut self, placement: &Placement) {
         for claim in &placement.ports {
-            let key = published(placement, claim);
-            match self.published.get_mut(&key) {
-                Some(count @ 2..) => *count -= 1,
-                _ => drop(self.published.remove(&key)),
-            }
+            self.published.remove(&published(placement, claim));
         }
         for place in exposed(placement) {
             self.exposed.remove(&place);
@@ -222,14 +225,14 @@ fn exposed(
 ) -> impl Iterator<Item = (Protocol, u16, NodeId, RequestId)> + use<'_> {
     let claims = placement.ports.iter().filter(|_| placement.holds_resources);
     let exposed = claims.filter(|claim| claim.origin == PortOrigin::Exposed);
-    exposed.map(|claim| {
-        let (protocol, number, node) = published(placement, claim);
-        (protocol, number, node, placement.request)
-    })
+    exposed.map(|claim| published(placement, claim))
 }
 
-const fn published(placement: &Placement, claim: &PortClaim) -> (Protocol, u16, NodeId) {
-    (claim.port.protocol, claim.port.number, placement.node)
+const fn published(placement: &Placement, claim: &PortClaim) -> (Protocol, u16, NodeId, RequestId) {
+    let PublishedPort {
+        protocol, number, ..
+    } = claim.port;
+    (protocol, number, placement.node, placement.request)
 }
 
 const fn slot(placement: &Placement, claim: &PortClaim) -> Slot {

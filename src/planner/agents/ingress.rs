@@ -19,6 +19,7 @@ use flotilla_switch_protocol::ingress::{
 
 use super::{Plan, hash};
 use crate::overlay::Program;
+use crate::view::services::nodes_needing_port;
 use crate::view::{View, overlay};
 use crate::{acme, routing, scheduler};
 
@@ -165,11 +166,7 @@ impl Draft {
     }
 
     fn add(&mut self, view: &View<'_>, port: Port) {
-        for node in view
-            .cluster
-            .ports()
-            .published_on(routing::protocol_of(port.id), port.id.number)
-        {
+        for node in nodes_needing_port(view, routing::protocol_of(port.id), port.id.number) {
             if let Some(part) = self.nodes.get_mut(&node) {
                 part.reserved.insert(port.id);
             }

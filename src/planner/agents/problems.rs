@@ -12,6 +12,7 @@ use super::ingress::{needs_relay, ports_of, publishers, remote_address, running,
 use super::{Report, Status};
 use crate::overlay::{Program, problem, problems};
 use crate::routing;
+use crate::view::services::nodes_needing_port;
 use crate::view::{View, overlay};
 
 /// The limit for warnings about the nodes' ingress.
@@ -93,7 +94,7 @@ fn reserved_port_warnings(view: &View<'_>, wanted: &BTreeMap<NodeId, bool>) -> V
     let warning = |port: PortId| {
         let protocol = routing::protocol_of(port);
         let service = &view.cluster.services_at(protocol, port.number).next()?.name;
-        let nodes = view.cluster.ports().published_on(protocol, port.number);
+        let nodes = nodes_needing_port(view, protocol, port.number).into_iter();
         let nodes = view.node_names(nodes.filter(|it| wanted.get(it) == Some(&true)));
         (!nodes.is_empty()).then(|| {
             format!("port {port} of service {service} is not open on {nodes}: a container publishes it there, even while stopped")

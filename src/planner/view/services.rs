@@ -2,13 +2,16 @@
 //!
 //! **Invariant**: clients see the same task state that the cluster bases its decisions on.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::{NodeId, Placement, PortOrigin, PublishedPort, Service, Slot, Task, TaskMove};
+use flotilla_model::{
+    NodeId, Placement, PortOrigin, Protocol, PublishedPort, Service, Slot, Task, TaskMove,
+};
 use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
@@ -194,7 +197,26 @@ pub(super) fn is_exclusive_task(view: &View<'_>, task: &Task) -> bool {
 /// Returns an error message if a standalone container publishes a port that a service holds on all managers, or
 /// any container one that is reserved for tasks.
 pub(super) fn port_of_a_service(view: &View<'_>, container: &Container) -> Option<String> {
-    let placement = view.cluster.placement(container.request?)?;
+    port_conflict(view, view.cluster.placement(container.request?)?)
+}
+
+/// Returns the nodes on which an ingress must leave a port to a container. A stopped container counts, because its
+/// engine may start it, unless the cluster would refuse to.
+pub fn nodes_needing_port(view: &View<'_>, protocol: Protocol, number: u16) -> BTreeSet<NodeId> {
+    let may_run = |placement: &Placement| {
+        let seen = placement.container.and_then(|id| view.inventory.get(&id));
+        seen.map_or_else(|| placement.should_be_running(), |it| it.state.is_up())
+            || port_conflict(view, placement).is_none()
+    };
+    let publishers = view.cluster.ports().publishers(protocol, number);
+    let placements = publishers.filter_map(|(_, request)| view.cluster.placement(request));
+    placements
+        .filter(|placement| may_run(placement))
+        .map(|placement| placement.node)
+        .collect()
+}
+
+fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
     let mut ports = placement.ports.iter();
     ports.find_map(|claim| {
         let PublishedPort {
