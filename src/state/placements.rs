@@ -13,7 +13,8 @@ use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 use crate::{
-    Cluster, DeferredJob, deferred, moves, networks, nodes, replaced, stray_volumes, teams, volumes,
+    Cluster, DeferredJob, OWNERS, deferred, moves, networks, nodes, replaced, stray_volumes, teams,
+    volumes,
 };
 
 pub(super) fn reserve(
@@ -326,9 +327,12 @@ pub(super) fn acquire_resources(
     let placement = expect_placement(cluster, request)?;
     if !placement.holds_resources {
         check_ports_free(cluster, placement.node, request, placement.ports.iter())?;
-        // A running container uses its resources anyway.
-        if !running {
+        // The leader stops a container that its engine has started beyond the quota.
+        if !running || cluster.feature_level() >= OWNERS {
             cluster.check_quota(placement.team.as_ref(), placement.claim)?;
+        }
+        // A running container uses its node's resources anyway.
+        if !running {
             check_capacity(cluster, placement.node, placement.claim)?;
             check_generic(cluster, placement.node, &placement.generic)?;
         }

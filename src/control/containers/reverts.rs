@@ -21,7 +21,8 @@ impl Containers {
         Ok(rename(host, id, name).await?)
     }
 
-    /// Stops a container that runs in a stale network or with the port of a replacement. Its start would have been refused.
+    /// Stops a container that runs in a stale network, with the port of a replacement, or beyond its team's quota. Its
+    /// start would have been refused.
     pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> Result<(), JobError> {
         let is_due = || {
             let container = self.core.fleet.inventory.get(&id);
@@ -33,7 +34,7 @@ impl Containers {
         };
         let caller = Caller::manager(self.core.me);
         self.keep_stopped(&container, &caller).await?;
-        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, or with a reserved port");
+        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, with a reserved port, or beyond its team's quota");
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;

@@ -62,14 +62,18 @@ pub fn replacement_needing_port<'a>(
 }
 
 /// Returns true if the container runs although the cluster would have refused its start, and it cannot stay so: its
-/// network was removed or is on another node, or it has taken the port of a replacement without a reservation.
+/// network was removed or is on another node, or it has no reservation and exceeds its team's quota or has taken the port
+/// of a replacement.
 pub fn must_revert_start(view: &View<'_>, container: &Container) -> bool {
+    let cannot_stay = |placement: &Placement| {
+        let fits = view
+            .cluster
+            .check_quota(placement.team.as_ref(), placement.claim);
+        fits.is_err() || replacement_needing_port(view, container).is_some()
+    };
     let placement = view.cluster.placement_of(container.id);
-    let is_unreserved = placement.is_some_and(|it| !it.holds_resources);
-    networks::runs_in_stale_network(view, container)
-        || (is_unreserved
-            && container.state.is_up()
-            && replacement_needing_port(view, container).is_some())
+    let unreserved = placement.filter(|it| !it.holds_resources && container.state.is_up());
+    networks::runs_in_stale_network(view, container) || unreserved.is_some_and(|it| cannot_stay(it))
 }
 
 /// Returns true if the former container must be gone before this one starts: two would write to the same volume,

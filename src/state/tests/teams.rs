@@ -94,6 +94,11 @@ fn quota_covers_all_nodes_starts_and_updates() {
     world.ok(exited(1, 1));
     world.ok(reserve_for_shop(3, &[]));
     assert!(world.refused(acquire_resources(1)).starts_with(over));
+    let started_by_engine = Command::AcquireResources {
+        request: request(1),
+        running: true,
+    };
+    assert!(world.refused(started_by_engine).starts_with(over));
     world.ok(set(Some(2 * GIB), 3 * GIB));
     world.apply(acquire_resources(1)).unwrap();
     assert_eq!(world.cluster.team_usage(&shop()).memory_bytes, 3 * GIB);
