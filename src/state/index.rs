@@ -9,11 +9,12 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot, SocketScope,
-    Task, TaskId, TeamName, Volume,
+    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot,
+    SocketScope, Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
+use crate::owned::Object;
 use crate::port_owners::PortOwners;
 use crate::ports::PortTable;
 use crate::service_networks::referenced_networks;
@@ -36,6 +37,7 @@ pub(super) struct Index {
     pub(super) totals: OrdMap<NodeId, Totals>,
     /// The CPU and memory that the placements of each team hold, unless that is nothing.
     pub(super) team_usage: OrdMap<TeamName, Resources>,
+    pub(super) owned: OrdSet<(TeamName, Object)>,
     /// The generic resources that placements hold, by node and kind.
     pub(super) generic: OrdMap<(NodeId, String), u64>,
     /// The number of placements on each node that have a scoped socket.
@@ -81,6 +83,16 @@ impl Index {
             .map(|(_, request)| *request)
     }
 
+    fn own(&mut self, team: Option<&TeamName>, object: impl FnOnce() -> Object) {
+        self.owned.extend(team.map(|team| (team.clone(), object())));
+    }
+
+    fn disown(&mut self, team: Option<&TeamName>, object: impl FnOnce() -> Object) {
+        if let Some(team) = team {
+            self.owned.remove(&(team.clone(), object()));
+        }
+    }
+
     pub(super) fn add_node(&mut self, node: &Node) {
         self.node_names.insert(node.name.clone(), node.id);
         self.endpoints.insert(node.endpoint.clone(), node.id);
@@ -92,6 +104,7 @@ impl Index {
     }
 
     pub(super) fn add_network(&mut self, network: &Network) {
+        self.own(network.team.as_ref(), || Object::Network(network.id));
         let name = Name::network(network.realm, &network.name);
         self.names
             .insert(Arc::new(name), NameHolder::Network(network.id));
@@ -101,6 +114,7 @@ impl Index {
     }
 
     pub(super) fn remove_network(&mut self, network: &Network) {
+        self.disown(network.team.as_ref(), || Object::Network(network.id));
         self.names
             .remove(&Name::network(network.realm, &network.name));
         if let Some(group) = &network.group {
@@ -126,6 +140,9 @@ impl Index {
     }
 
     pub(super) fn add_volume(&mut self, volume: &Volume) {
+        self.own(volume.team.as_ref(), || {
+            Object::Volume(volume.spec.name.clone())
+        });
         let name = Name::volume(volume.realm, &volume.spec.name);
         let places = volume.location.nodes().map(|node| (node, name.clone()));
         self.volumes_by_node.extend(places);
@@ -135,6 +152,9 @@ impl Index {
     }
 
     pub(super) fn remove_volume(&mut self, volume: &Volume) {
+        self.disown(volume.team.as_ref(), || {
+            Object::Volume(volume.spec.name.clone())
+        });
         let name = Name::volume(volume.realm, &volume.spec.name);
         self.protected_volumes.remove(&name);
         for node in volume.location.nodes() {
@@ -143,6 +163,9 @@ impl Index {
     }
 
     pub(super) fn add_placement(&mut self, placement: &Placement) {
+        self.own(placement.team.as_ref(), || {
+            Object::Container(placement.request)
+        });
         let request = placement.request;
         self.by_node.insert((placement.node, request));
         self.add_binding(placement);
@@ -232,6 +255,9 @@ impl Index {
     }
 
     pub(super) fn remove_placement(&mut self, placement: &Placement) {
+        self.disown(placement.team.as_ref(), || {
+            Object::Container(placement.request)
+        });
         self.by_node.remove(&(placement.node, placement.request));
         self.remove_binding(placement);
         for earlier in &placement.past {
@@ -274,6 +300,7 @@ impl Index {
     }
 
     pub(super) fn add_service(&mut self, service: &Service) {
+        self.own(service.team.as_ref(), || Object::Service(service.id));
         let id = || service.id;
         self.service_names.insert(service.name.clone(), id());
         for port in published(service) {
@@ -289,6 +316,7 @@ impl Index {
     }
 
     pub(super) fn remove_service(&mut self, service: &Service) {
+        self.disown(service.team.as_ref(), || Object::Service(service.id));
         self.service_names.remove(&service.name);
         for port in published(service) {
             self.services_by_port(port)
@@ -303,7 +331,10 @@ impl Index {
         }
     }
 
-    fn services_by_port(&mut self, port: &ServicePort) -> &mut OrdSet<((Protocol, u16), ServiceId)> {
+    fn services_by_port(
+        &mut self,
+        port: &ServicePort,
+    ) -> &mut OrdSet<((Protocol, u16), ServiceId)> {
         if port.is_ingress {
             &mut self.ingress
         } else {
@@ -356,6 +387,7 @@ impl Index {
     }
 
     pub(super) fn add_file(&mut self, file: &ServiceFile) {
+        self.own(file.team.as_ref(), || Object::File(file.id));
         if !file.is_retired {
             self.file_names
                 .insert((file.kind, file.name.clone()), file.id);
@@ -363,6 +395,7 @@ impl Index {
     }
 
     pub(super) fn remove_file(&mut self, file: &ServiceFile) {
+        self.disown(file.team.as_ref(), || Object::File(file.id));
         if !file.is_retired {
             self.file_names.remove(&(file.kind, file.name.clone()));
         }

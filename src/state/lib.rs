@@ -32,6 +32,7 @@ mod moves;
 mod networks;
 mod node_numbers;
 mod nodes;
+mod owned;
 mod placements;
 mod port_owners;
 mod ports;
@@ -85,8 +86,8 @@ pub use command::{
 pub use deferred::DeferredJob;
 pub use envelope::{
     ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
-    NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
-    TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
+    NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS,
+    SERVICES, TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -96,6 +97,7 @@ pub use index::Totals;
 pub use key_rotations::{KeyRotation, NewKeys};
 pub use machine::{Outcome, read_outcome};
 pub use node_numbers::{is_full_for, is_number_free};
+pub use owned::Object;
 pub use ports::{PortHolder, PortTable};
 pub use refusal::{Change, Refusal};
 pub use replaced::Replaced;

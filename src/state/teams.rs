@@ -134,27 +134,10 @@ fn remove(cluster: &mut Cluster, team: &TeamName) -> Result<(), Refusal> {
 
 /// Describes one of the team's objects. A later team of that name would inherit it.
 fn any_object_of(cluster: &Cluster, team: &TeamName) -> Option<String> {
-    let services = cluster.services().map(|it| (&it.team, "service", &it.name));
-    let containers = cluster
-        .placements()
-        .map(|it| (&it.team, "container", &it.name));
-    let networks = cluster.networks().map(|it| (&it.team, "network", &it.name));
-    let volumes = cluster
-        .volumes()
-        .map(|it| (&it.team, "volume", &it.spec.name));
-    let files = cluster
-        .files()
-        .map(|it| (&it.team, "secret or config", &it.name));
-    let written = cluster.written_files.iter();
-    let written = written.map(|((volume, _), origin)| (&origin.team, "file", volume));
-    let mut all = services
-        .chain(containers)
-        .chain(networks)
-        .chain(volumes)
-        .chain(files)
-        .chain(written);
-    let (_, kind, name) = all.find(|(owner, ..)| owner.as_ref() == Some(team))?;
-    Some(format!("{kind} {name}"))
+    let mut written = cluster.written_files.iter();
+    let mut file = || written.find(|(_, origin)| origin.team.as_ref() == Some(team));
+    let object = cluster.objects_of(team).find_map(|it| cluster.describe(it));
+    object.or_else(|| file().map(|((volume, _), _)| format!("file {volume}")))
 }
 
 fn record_pull(cluster: &mut Cluster, team: TeamName, reference: String) -> Result<(), Refusal> {
