@@ -10,6 +10,7 @@ use flotilla_model::admin_api::{
     CERTIFICATES, Certificate, CertificateWithRole, ClientCertificateRequest, ClientRole,
     SignedCertificate,
 };
+use flotilla_model::renewed_access;
 use flotilla_runtime::clock;
 use flotilla_transport::certificates::{Request, TlsFiles};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -48,13 +49,16 @@ struct Create {
     #[arg(required = true)]
     name: Option<String>,
 
-    /// Role: admin, operator, viewer, discovery or deployer [default: admin]
+    /// Role: admin, operator, viewer, discovery or deployer [default: that of the client's earlier certificates, or admin]
     #[arg(long)]
     role: Option<ClientRole>,
 
-    /// Limit the client to this team's objects; a deployer needs one
-    #[arg(long, requires = "role")]
+    /// Limit the client to this team's objects; a deployer needs one [default: that of its earlier certificates]
+    #[arg(long)]
     team: Option<String>,
+    /// Do not limit the client to the team of its earlier certificates
+    #[arg(long, conflicts_with = "team")]
+    no_team: bool,
 
     /// Output directory [default: NAME]
     #[arg(short, long, value_name = "DIR")]
@@ -91,6 +95,9 @@ Examples:
     flotilla client-cert shop-ci --role deployer --team shop
     flotilla client-cert traefik --role discovery
 
+  Renew one, with the same role and team:
+    flotilla client-cert shop-ci --force
+
   List certificates and revoke one:
     flotilla client-cert ls
     flotilla client-cert revoke alice";
@@ -120,13 +127,22 @@ impl Create {
             return Err(Error::FileExists(existing.clone()));
         }
         let new = Request::new(&name).map_err(io::Error::other)?;
-        let request = ClientCertificateRequest {
-            role: self.role.unwrap_or_default(),
-            team: self.team,
+        // Decided here too, because an older manager would make the client an admin.
+        let all: Vec<CertificateWithRole> = client.get(CERTIFICATES).await?;
+        let team = self.team.as_deref().or(self.no_team.then_some(""));
+        let (role, team) = renewed_access(&all, &name, (self.role, team), clock::now())
+            .map_err(io::Error::other)?;
+        let mut request = serde_json::json!(ClientCertificateRequest {
+            role,
+            team: team.clone().or(self.no_team.then(String::new)),
             name: name.clone(),
             request: new.request,
             days: self.days,
-        };
+        });
+        // The type leaves out the role `admin`, which managers without roles would reject.
+        if all.iter().any(|it| !it.role.is_admin()) {
+            request["Role"] = role.name().into();
+        }
         let signed: SignedCertificate = client.post(CERTIFICATES, &request).await?;
         DirBuilder::new()
             .recursive(true)
@@ -136,7 +152,11 @@ impl Create {
         write(&files.ca, &signed.authority)?;
         write(&files.certificate, &signed.certificate)?;
         write(&files.key, &new.key)?;
-        write!(out, "{}", instructions(&name, &files, &signed))?;
+        let holder = match team {
+            Some(team) => format!("{name} (role {role}, team {team})"),
+            None => format!("{name} (role {role})"),
+        };
+        write!(out, "{}", instructions(&holder, &files, &signed))?;
         Ok(())
     }
 }

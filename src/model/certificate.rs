@@ -6,6 +6,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::admin_api::CertificateWithRole;
 use crate::{ClientRole, Digest, Serial, TeamName};
 
 /// The record of a client's certificate that the cluster signed.
@@ -66,6 +67,49 @@ impl ClientAccess {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// The earlier certificates of a client differ, so a new one cannot take its permissions from them.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the certificates of {0} have different roles or teams: give --role, and --team or --no-team \
+     (`flotilla client-cert ls` shows them)"
+)]
+pub struct AmbiguousRenewal(String);
+
+/// Returns the role and the team of a new certificate. What the request leaves out comes from the client's valid
+/// certificates, or else from its newest. An empty `team` stands for none.
+pub fn renewed_access(
+    all: &[CertificateWithRole],
+    name: &str,
+    (role, team): (Option<ClientRole>, Option<&str>),
+    now: Timestamp,
+) -> Result<(ClientRole, Option<String>), AmbiguousRenewal> {
+    let own = || all.iter().filter(|it| it.certificate.name == name);
+    let is_valid = |it: &&CertificateWithRole| {
+        it.certificate.revoked.is_none() && now < it.certificate.expires
+    };
+    let mut earlier: Vec<_> = own().filter(is_valid).collect();
+    if earlier.is_empty() {
+        earlier.extend(own().max_by_key(|it| it.certificate.issued));
+    }
+    let ambiguous = || AmbiguousRenewal(name.to_owned());
+    let role = match role {
+        Some(role) => role,
+        None => common(earlier.iter().map(|it| it.role)).ok_or_else(ambiguous)?,
+    };
+    let team = match team {
+        Some(team) => Some(team.to_owned()).filter(|team| !team.is_empty()),
+        None if role.is_admin() => None,
+        None => common(earlier.iter().map(|it| it.team.clone())).ok_or_else(ambiguous)?,
+    };
+    Ok((role, team))
+}
+
+/// Returns the value that all have, or the default if there are none.
+fn common<T: PartialEq + Default>(mut values: impl Iterator<Item = T>) -> Option<T> {
+    let first = values.next().unwrap_or_default();
+    values.all(|value| value == first).then_some(first)
 }
 
 impl Serial {
@@ -139,6 +183,42 @@ impl fmt::Display for ClientName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each earlier certificate is a role, a team, and whether it is still valid. They are listed oldest first.
+    fn renewed(earlier: &[(&str, &str, bool)], role: Option<&str>, team: Option<&str>) -> String {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let all = earlier
+            .iter()
+            .zip(0..)
+            .map(|((role, team, is_valid), issued)| {
+                serde_json::from_value(serde_json::json!({
+                    "ID": "1", "Name": "ci", "IssuedBy": "local", "Issued": at(issued),
+                    "Expires": at(if *is_valid { 200 } else { 50 }),
+                    "Role": role, "Team": (!team.is_empty()).then_some(team),
+                }))
+                .unwrap()
+            });
+        let requested = (role.map(|it| it.parse().unwrap()), team);
+        match renewed_access(&all.collect::<Vec<_>>(), "ci", requested, at(100)) {
+            Ok((role, team)) => format!("{role} {}", team.as_deref().unwrap_or("-")),
+            Err(_) => "ambiguous".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_renewal_keeps_what_it_does_not_change() {
+        let (viewer, admin) = (("viewer", "shop", true), ("admin", "", true));
+        assert_eq!(renewed(&[], None, None), "admin -");
+        assert_eq!(renewed(&[viewer], None, None), "viewer shop");
+        assert_eq!(renewed(&[viewer], Some("operator"), None), "operator shop");
+        assert_eq!(renewed(&[viewer], None, Some("")), "viewer -");
+        assert_eq!(renewed(&[viewer], Some("admin"), None), "admin -");
+        assert_eq!(renewed(&[viewer, admin], None, None), "ambiguous");
+        assert_eq!(renewed(&[viewer, admin], Some("viewer"), None), "ambiguous");
+        let (old_viewer, old_admin) = (("viewer", "shop", false), ("admin", "", false));
+        assert_eq!(renewed(&[old_admin, old_viewer], None, None), "viewer shop");
+        assert_eq!(renewed(&[viewer, old_admin], None, None), "viewer shop");
+    }
 
     #[test]
     fn client_names_are_validated() {

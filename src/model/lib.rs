@@ -49,7 +49,9 @@ pub use crate::subnet_layout::{SMALLEST_SUBNET, SubnetLayout, SubnetLayoutError}
 pub use admin_api::ClientRole;
 pub use backoff::Backoff;
 pub use caller::{Caller, Realm};
-pub use certificate::{BadClientName, ClientAccess, ClientCertificate, ClientName};
+pub use certificate::{
+    AmbiguousRenewal, BadClientName, ClientAccess, ClientCertificate, ClientName, renewed_access,
+};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
 pub use grant::{BadGrant, Grant};
 pub use host_options::HostOptions;

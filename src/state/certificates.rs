@@ -10,7 +10,7 @@ use flotilla_model::{ClientAccess, ClientCertificate, ClientName, Digest, Serial
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Cluster, Refusal};
+use crate::{Change, Cluster, OWNERS, Refusal};
 
 /// The time for which expired certificates stay in the list.
 const KEPT_AFTER_EXPIRY: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -126,8 +126,18 @@ pub(super) fn record_certificate(
         .collect();
     // A clock that has jumped forward may be set back, and a forgotten certificate would stay invalid.
     let retention = KEPT_AFTER_EXPIRY.saturating_add(cluster.shifted.max(SignedDuration::ZERO));
+    // A renewal takes its role from the newest record of its name. Without one, it would be an admin's.
+    let is_last_role = |known: &ClientCertificate| {
+        let is_newer =
+            |it: &Arc<ClientCertificate>| it.name == known.name && it.issued > known.issued;
+        cluster.feature_level() >= OWNERS
+            && !known.access.role.is_admin()
+            && !cluster.certificates().any(is_newer)
+    };
     let is_old = |known: &ClientCertificate| {
-        now.duration_since(known.expires) >= retention && !issuers.contains(&known.serial)
+        now.duration_since(known.expires) >= retention
+            && !issuers.contains(&known.serial)
+            && !is_last_role(known)
     };
     let all = cluster.certificates.values();
     let old: Vec<_> = all.filter(|c| is_old(c)).map(|c| c.serial).collect();

@@ -17,10 +17,11 @@ pub struct ClientCertificateRequest {
     /// The validity in days, from 1 to 3650. Defaults to 365.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<u32>,
-    /// The client's role. Defaults to `admin`.
+    /// The client's role. Defaults to that of the earlier certificates with this name, or to `admin` for a new name.
     #[serde(default, skip_serializing_if = "ClientRole::is_admin")]
     pub role: ClientRole,
-    /// The team to whose objects the client is limited. A deployer needs one, and an admin has none.
+    /// The team to whose objects the client is limited. A deployer needs one, and an admin has none. Defaults to that
+    /// of the earlier certificates with this name. An empty text stands for no team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
 }
@@ -55,6 +56,21 @@ pub struct SignedCertificate {
     pub address: Option<String>,
     /// The cluster's name.
     pub cluster: String,
+}
+
+/// A new certificate for a client, with its permissions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct SignedCertificateWithRole {
+    /// The certificate.
+    #[serde(flatten)]
+    pub signed: SignedCertificate,
+    /// The client's role.
+    pub role: ClientRole,
+    /// The client's team.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 /// An issued client certificate.

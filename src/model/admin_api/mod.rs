@@ -31,7 +31,7 @@ pub use alerts::{ALERTS, Alert, Alerts};
 pub use audit::{AUDIT, AuditEntry, AuditLog, Verdict};
 pub use certificates::{
     Certificate, CertificateRequest, CertificateWithRole, ClientCertificateRequest,
-    SignedCertificate,
+    SignedCertificate, SignedCertificateWithRole,
 };
 pub use decisions::{Decision, Standing};
 pub use disks::{CollectedImage, DISKS, Disk, IMAGE_GC, ImageGcRequest, NodeDisks};

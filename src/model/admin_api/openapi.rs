@@ -476,8 +476,8 @@ fn access(api: &mut Api) {
         "Issue a client certificate",
     )
     .body::<ClientCertificateRequest>()
-    .json::<SignedCertificate>(200, "The new certificate.")
-    .error(409, "The manager uses an external CA (`--tls`).");
+    .json::<SignedCertificateWithRole>(200, "The new certificate.")
+    .error(409, "The manager uses an external CA (`--tls`), or the earlier certificates with this name differ.");
     api.operation(
         "delete",
         &format!("{CERTIFICATES}/{{certificate}}"),

@@ -1,20 +1,23 @@
 //! Signs, lists and revokes the certificates of clients.
 
+use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::admin_api::{ClientCertificateRequest, SignedCertificate};
-use flotilla_model::{BadClientName, Caller, ClientAccess, ClientRole};
+use flotilla_model::admin_api::{
+    ClientCertificateRequest, SignedCertificate, SignedCertificateWithRole,
+};
+use flotilla_model::{BadClientName, Caller, ClientAccess, renewed_access};
 use flotilla_runtime::clock;
 
+use super::requests::read_json;
+use super::teams::team_for_role;
 use super::validity::{expiry, render, revocable};
 use crate::Proxy;
 use crate::forward::reply::{self, Outcome, from_manager};
 
 /// Signs a certificate for a client.
-pub(super) async fn sign(
-    proxy: &Proxy,
-    request: ClientCertificateRequest,
-    caller: Caller,
-) -> Outcome {
+pub(super) async fn sign(proxy: &Proxy, body: &[u8], caller: Caller) -> Outcome {
+    let request: ClientCertificateRequest = read_json(body)?;
+    let has_role = Json::parse(body).is_ok_and(|body| body.get("Role").is_some());
     let name = request.name.parse();
     let name = name.map_err(|error: BadClientName| ApiError::bad_parameter(error.to_string()))?;
     let tls = proxy.settings.tls.as_ref();
@@ -24,7 +27,23 @@ pub(super) async fn sign(
         ));
     }
     let expires = expiry(clock::now(), request.days)?;
-    let access = access_of(proxy, &request, &caller)?;
+    let all: Vec<_> = proxy
+        .manager
+        .cluster()
+        .certificates()
+        .map(|it| render(it))
+        .collect();
+    let requested = (has_role.then_some(request.role), request.team.as_deref());
+    let (role, team) = renewed_access(&all, &request.name, requested, clock::now())
+        .map_err(|error| ApiError::conflict(error.to_string()))?;
+    let team = team_for_role(proxy, role, team.as_deref())?;
+    let records_issuers = proxy.manager.cluster().feature_level() >= flotilla_state::ACCESS;
+    let access = ClientAccess {
+        role,
+        team: team.clone(),
+        issuer: caller.certificate.filter(|_| records_issuers),
+        ..ClientAccess::default()
+    };
     let manager = &proxy.manager;
     let signed = manager
         .core
@@ -32,42 +51,15 @@ pub(super) async fn sign(
     let certificate = signed.await.map_err(from_manager)?;
     let cluster = manager.cluster();
     let authorities = cluster.authorities_in_use(clock::now());
-    reply::ok_json(&SignedCertificate {
+    let signed = SignedCertificate {
         certificate,
         authority: authorities.map(|it| it.certificate.as_str()).collect(),
         expires,
         address: proxy.settings.tls_address.clone(),
         cluster: proxy.settings.cluster_name.clone(),
-    })
-}
-
-fn access_of(
-    proxy: &Proxy,
-    request: &ClientCertificateRequest,
-    caller: &Caller,
-) -> Result<ClientAccess, ApiError> {
-    let team = match (request.role, request.team.as_deref()) {
-        (ClientRole::Admin, Some(_)) => {
-            return Err(ApiError::bad_parameter(
-                "an admin has no team: choose a role, as in --role deployer",
-            ));
-        }
-        (ClientRole::Deployer, None) => {
-            return Err(ApiError::bad_parameter(
-                "a deployer needs a team: add --team TEAM",
-            ));
-        }
-        (_, team) => team
-            .map(|team| super::teams::find(proxy, team))
-            .transpose()?,
     };
-    let records_issuers = proxy.manager.cluster().feature_level() >= flotilla_state::ACCESS;
-    Ok(ClientAccess {
-        role: request.role,
-        team: team.map(|team| team.name),
-        issuer: caller.certificate.filter(|_| records_issuers),
-        ..ClientAccess::default()
-    })
+    let team = team.map(String::from);
+    reply::ok_json(&SignedCertificateWithRole { signed, role, team })
 }
 
 /// Revokes the valid certificates of a client, or the one with this ID, and optionally those issued with them.

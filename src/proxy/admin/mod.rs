@@ -211,9 +211,7 @@ async fn perform(
             .await
         }
         Operation::Certificates => certificates::list(proxy),
-        Operation::Sign => {
-            certificates::sign(proxy, crate::admin::requests::read_json(body)?, caller).await
-        }
+        Operation::Sign => certificates::sign(proxy, body, caller).await,
         Operation::Revoke(client) => {
             certificates::revoke(proxy, &client, !query.bool("keep-issued"), caller).await
         }

@@ -2,7 +2,7 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, TeamRequest};
-use flotilla_model::{BadTeamName, Caller, Team, TeamName};
+use flotilla_model::{BadTeamName, Caller, ClientRole, Team, TeamName};
 use flotilla_planner::access::teams;
 use flotilla_planner::view::View;
 use flotilla_state::TeamStep;
@@ -69,6 +69,23 @@ pub(super) async fn remove(proxy: &Proxy, name: &str, caller: Caller) -> Outcome
         .await
         .map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+/// Returns the team of a client, and checks that it suits the client's role.
+pub(super) fn team_for_role(
+    proxy: &Proxy,
+    role: ClientRole,
+    team: Option<&str>,
+) -> Result<Option<TeamName>, ApiError> {
+    match (role, team) {
+        (ClientRole::Admin, Some(_)) => Err(ApiError::bad_parameter(
+            "an admin has no team: choose a role, as in --role deployer",
+        )),
+        (ClientRole::Deployer, None) => Err(ApiError::bad_parameter(
+            "a deployer needs a team: add --team TEAM",
+        )),
+        (_, team) => team.map(|team| Ok(find(proxy, team)?.name)).transpose(),
+    }
 }
 
 pub(super) fn find(proxy: &Proxy, name: &str) -> Result<Team, ApiError> {

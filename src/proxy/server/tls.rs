@@ -211,7 +211,7 @@ fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<Strin
     let is_soon = expires.duration_since(now) < EXPIRY_WARNING_PERIOD;
     is_soon.then(|| {
         let day = expires.strftime("%Y-%m-%d");
-        // Without these options the new certificate would be an admin's.
+        // The client may have other certificates, with other roles.
         let role = (!access.role.is_admin()).then(|| format!(" --role {}", access.role));
         let team = access.team.as_ref().map(|team| format!(" --team {team}"));
         let options: String = role.into_iter().chain(team).collect();
