@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use api_compat::go::timestamp;
 use api_compat::protocol::query::Query;
 use clap::Args;
-use flotilla_model::admin_api::{AUDIT, AuditEntry, AuditLog};
+use flotilla_model::admin_api::{AUDIT, DetailedAuditEntry, DetailedAuditLog};
 use flotilla_runtime::clock;
 use jiff::Timestamp;
 
@@ -65,7 +65,7 @@ impl Audit {
             }
         }
         with_client(&self.target, async |client| {
-            let log: AuditLog = client.get(&format!("{AUDIT}?{}", query.encode())).await?;
+            let log: DetailedAuditLog = client.get(&format!("{AUDIT}?{}", query.encode())).await?;
             match self.json {
                 true => log
                     .entries
@@ -100,9 +100,10 @@ fn time(text: &str) -> Result<Timestamp, String> {
     })
 }
 
-fn table(entries: &[AuditEntry]) -> String {
+fn table(entries: &[DetailedAuditEntry]) -> String {
     let mut rows = vec![["TIME", "USER", "ROLE", "ACTION", "OBJECT", "VERDICT"].map(str::to_owned)];
-    rows.extend(entries.iter().map(|entry| {
+    rows.extend(entries.iter().map(|detailed| {
+        let entry = &detailed.request;
         let role = entry.team.as_ref().map_or_else(
             || entry.role.to_string(),
             |team| format!("{} ({team})", entry.role),
@@ -112,19 +113,32 @@ fn table(entries: &[AuditEntry]) -> String {
             ("", Some(status)) => format!("{} ({status})", entry.verdict.name()),
             (reason, _) => format!("{}: {reason}", entry.verdict.name()),
         };
-        let object: Vec<_> = entry.object.split(' ').map(short_id).collect();
         let row = [
             format!("{:.0}", entry.time),
             entry.user.clone(),
             role,
             entry.action.clone(),
-            object.join(" "),
+            object(detailed),
             verdict,
         ];
         // Clients choose these texts, and must not forge a line or control the terminal.
         row.map(|cell| cell.replace(char::is_control, "\u{fffd}"))
     }));
     aligned(&rows, &[0, 1, 2, 3, 4, 5])
+}
+
+/// Formats the object as the client named it, followed by its name or ID and by the details.
+fn object(entry: &DetailedAuditEntry) -> String {
+    let mut words: Vec<_> = entry.request.object.split(' ').map(short_id).collect();
+    for word in [&entry.object_name, &entry.object_id] {
+        let word = short_id(word.trim_start_matches("sha256:"));
+        if !words.contains(&word) {
+            words.push(word);
+        }
+    }
+    words.push(&entry.details);
+    words.retain(|word| !word.is_empty());
+    words.join(" ")
 }
 
 fn short_id(word: &str) -> &str {

@@ -28,7 +28,7 @@ mod teams;
 mod volumes;
 
 pub use alerts::{ALERTS, Alert, Alerts};
-pub use audit::{AUDIT, AuditEntry, AuditLog, Verdict};
+pub use audit::{AUDIT, AuditEntry, AuditLog, DetailedAuditEntry, DetailedAuditLog, Verdict};
 pub use certificates::{
     Certificate, CertificateRequest, CertificateWithRole, ClientCertificateRequest,
     SignedCertificate, SignedCertificateWithRole,

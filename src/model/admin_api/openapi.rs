@@ -455,7 +455,7 @@ fn audit(api: &mut Api) {
             "limit",
             "The number of newest entries, from 1 to 10,000. Defaults to 1,000.",
         )
-        .json::<AuditLog>(200, "The entries of all managers.");
+        .json::<DetailedAuditLog>(200, "The entries of all managers.");
 }
 
 fn access(api: &mut Api) {

@@ -11,6 +11,7 @@
 //! | [`container`], [`service`], [`objects`] | which bodies a team may send |
 //! | [`images`] | which images a team may use and name |
 //! | [`binds`] | which paths of a host it may mount |
+//! | [`subject`] | which object an audit entry names |
 //! | [`teams`] | which settings a team may have |
 //!
 //! **Invariant**: whatever is not listed as allowed is refused.
@@ -29,6 +30,7 @@ pub mod roles;
 mod schema;
 pub mod service;
 mod shapes;
+pub mod subject;
 pub mod teams;
 #[cfg(test)]
 mod tests;

@@ -158,7 +158,10 @@ pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), 
     let members = view
         .inventory
         .labelled(labels::COMPOSE_PROJECT, Some(project));
-    match members.iter().any(|it| is_foreign(view.cluster, Some(&team.name), it)) {
+    match members
+        .iter()
+        .any(|it| is_foreign(view.cluster, Some(&team.name), it))
+    {
         true => Err(refusal(
             team,
             format!("the project name {project:.80}"),
@@ -189,6 +192,6 @@ pub fn warnings<'a>(
     volumes.chain(networks).map(warning).collect()
 }
 
-fn sole<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
+pub(super) fn sole<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
     found.next().filter(|_| found.next().is_none())
 }

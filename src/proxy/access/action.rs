@@ -26,6 +26,24 @@ pub(crate) struct Action<'a> {
     pub(crate) field: Option<&'static str>,
     /// False if only a refusal is recorded.
     pub(crate) is_recorded: bool,
+    /// The operation, if it is one of the Docker API.
+    pub(crate) operation: Option<Operation>,
+    /// The object in the path of such an operation.
+    pub(crate) reference: &'a str,
+    /// The part of the body that the entry gets as its details.
+    detail: Detail,
+    /// The fields of the response that replace the details.
+    pub(crate) reported_fields: &'static [&'static str],
+    /// The details, once the body has been read.
+    pub(crate) details: String,
+}
+
+/// A part of a body that may be recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Fields(&'static [&'static str]),
+    /// The names of all fields. The values may have passwords.
+    Names,
 }
 
 impl<'a> Action<'a> {
@@ -41,6 +59,11 @@ impl<'a> Action<'a> {
             object: object.into(),
             field: None,
             is_recorded: false,
+            operation: None,
+            reference: "",
+            detail: Detail::Fields(&[]),
+            reported_fields: &[],
+            details: String::new(),
         }
     }
 
@@ -64,8 +87,40 @@ impl<'a> Action<'a> {
         }
     }
 
+    /// Returns the action with these fields of the body as its details.
+    pub(crate) fn detailing(self, fields: &'static [&'static str]) -> Self {
+        Self {
+            detail: Detail::Fields(fields),
+            ..self
+        }
+    }
+
+    /// Returns the action with the names of the body's fields as its details.
+    pub(crate) fn detailing_names(self) -> Self {
+        Self {
+            detail: Detail::Names,
+            ..self
+        }
+    }
+
+    /// Returns the action with these fields as its details: those of the response if it succeeds, or else of the body.
+    pub(crate) fn reporting(self, fields: &'static [&'static str]) -> Self {
+        Self {
+            reported_fields: fields,
+            ..self.detailing(fields)
+        }
+    }
+
     /// Describes a request of the Docker API.
     pub(crate) fn docker(route: &'a Match, query: Option<&str>) -> Self {
+        Self {
+            operation: Some(route.operation),
+            reference: &route.name,
+            ..Self::of_route(route, query)
+        }
+    }
+
+    fn of_route(route: &'a Match, query: Option<&str>) -> Self {
         use Operation as O;
         let operation = route.operation;
         let action = Self::change(operation.name(), Permission::of(operation), &route.name);
@@ -100,6 +155,7 @@ impl<'a> Action<'a> {
             | O::SecretCreate
             | O::ConfigCreate => action.naming("Name"),
             O::NetworkConnect | O::NetworkDisconnect => action.naming("Container"),
+            O::NodeUpdate => action.detailing(&["Availability"]),
             _ => Self {
                 is_recorded: is_recorded(operation),
                 ..action
@@ -123,22 +179,50 @@ impl<'a> Action<'a> {
         if peer.is_manager() {
             return (Record::default(), outcome);
         }
-        if let Some(field) = self.field.filter(|_| outcome.is_ok()) {
-            outcome = read_body(request.body_mut(), proxy.settings.max_body)
-                .await
-                .map(|body| {
-                    let named = Json::parse(&body)
-                        .ok()
-                        .and_then(|it| it.get_folded(field)?.str());
-                    self.object = format!("{} {}", self.object, named.unwrap_or_default())
-                        .trim()
-                        .to_owned()
-                        .into();
-                    *request.body_mut() = full(body);
-                });
+        let reads_body = self.field.is_some() || self.detail != Detail::Fields(&[]);
+        if reads_body && outcome.is_ok() {
+            let body = read_body(request.body_mut(), proxy.settings.max_body).await;
+            outcome = body.map(|body| {
+                if let Ok(json) = Json::parse(&body) {
+                    self.read_body(json);
+                }
+                *request.body_mut() = full(body);
+            });
         }
         (Pending::start(proxy, &peer.caller, &self), outcome)
     }
+
+    fn read_body(&mut self, body: Json<'_>) {
+        if let Some(named) = self.field.and_then(|field| body.get_folded(field)?.str()) {
+            self.object = format!("{} {named}", self.object).trim().to_owned().into();
+        }
+        self.details = match self.detail {
+            Detail::Fields(fields) => fields_as_text(body, fields),
+            Detail::Names => {
+                let names: Vec<_> = body.members().map(|member| member.key).collect();
+                names.join(" ")
+            }
+        };
+    }
+}
+
+/// Formats those of the fields that have a value, as in `Role=viewer AddGrants=ports:80,builds`.
+pub(crate) fn fields_as_text(object: Json<'_>, fields: &[&str]) -> String {
+    let scalar = |value: Json<'_>| {
+        value
+            .str()
+            .map_or_else(|| value.as_json().to_owned(), Cow::into_owned)
+    };
+    let fields = fields.iter().filter_map(|field| {
+        let value = object.get_folded(field).filter(|value| !value.is_null())?;
+        let text = if value.is_array() {
+            value.elements().map(scalar).collect::<Vec<_>>().join(",")
+        } else {
+            scalar(value)
+        };
+        (!text.is_empty()).then(|| format!("{field}={text}"))
+    });
+    fields.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns true for changes, exec and copies.

@@ -33,7 +33,7 @@ use crate::Proxy;
 use crate::forward::exchange::{Exchange, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 
-pub(crate) use action::Action;
+pub(crate) use action::{Action, fields_as_text};
 pub(crate) use containers::check_hijack;
 pub(crate) use events::Audience;
 

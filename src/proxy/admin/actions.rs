@@ -9,6 +9,18 @@ use http::Method;
 use super::routes::{Operation as O, Protection as P, lookup};
 use crate::access::Action;
 
+const TEAM_FIELDS: &[&str] = &[
+    "AddGrants",
+    "RemoveGrants",
+    "AddConstraints",
+    "RemoveConstraints",
+    "NanoCPUs",
+    "MemoryBytes",
+    "DefaultNanoCPUs",
+    "DefaultMemoryBytes",
+    "PidsLimit",
+];
+
 /// Describes a request. Returns `None` if it has no route.
 pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> {
     let view = |name, object: String| Action::read(name, ViewCluster, object);
@@ -45,24 +57,30 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
         O::Remove(node) => change("node.remove", node),
         O::Rebalance => change("cluster.rebalance", none),
         O::CollectImages => change("image.collect", none).naming("Node"),
-        O::ChangeSettings => change("settings.update", none),
+        O::ChangeSettings => change("settings.update", none).detailing_names(),
         O::MoveVolume(volume) => change("volume.move", volume),
         O::StopVolumeMove(volume) => change("volume.cancel_move", volume),
         O::Protection(P::Protect(volume)) => change("volume.protect", volume),
         O::Protection(P::BackUp(volume)) => change("volume.backup", volume),
-        O::Protection(P::Restore(volume)) => change("volume.restore", volume),
+        O::Protection(P::Restore(volume)) => {
+            change("volume.restore", volume).detailing(&["Snapshot", "To", "Overwrite"])
+        }
         O::Protection(P::Promote(volume)) => change("volume.promote", volume),
         O::Protection(P::SetRepository) => change("repository.set", none),
         O::Protection(P::ForgetRepository) => change("repository.remove", none),
-        O::Sign => change("certificate.create", none).naming("Name"),
+        O::Sign => change("certificate.create", none)
+            .naming("Name")
+            .reporting(&["Role", "Team"]),
         O::Revoke(client) => change("certificate.revoke", client),
         O::Backup => change("cluster.backup", none),
         O::JoinToken => change("manager.token", none),
         O::RotateKeys => change("cluster.rotate_keys", none),
         O::StepDown => change("manager.step_down", none),
         O::RemoveManager(manager) => change("manager.remove", manager),
-        O::CreateTeam => change("team.create", none).naming("Name"),
-        O::UpdateTeam(team) => change("team.update", team),
+        O::CreateTeam => change("team.create", none)
+            .naming("Name")
+            .detailing(TEAM_FIELDS),
+        O::UpdateTeam(team) => change("team.update", team).detailing(TEAM_FIELDS),
         O::RemoveTeam(team) => change("team.remove", team),
     })
 }

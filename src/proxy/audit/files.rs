@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
 use flotilla_model::Digest;
-use flotilla_model::admin_api::AuditEntry;
+use flotilla_model::admin_api::DetailedAuditEntry;
 use flotilla_model::files::Hasher;
 use flotilla_state::AuditMark;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl Files {
     }
 
     /// Appends all entries durably, or none.
-    pub(super) fn append(&mut self, entries: &[AuditEntry]) -> io::Result<()> {
+    pub(super) fn append(&mut self, entries: &[DetailedAuditEntry]) -> io::Result<()> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl Files {
     pub(super) fn read(
         &self,
         mark: Option<AuditMark>,
-        mut visit: impl FnMut(AuditEntry),
+        mut visit: impl FnMut(DetailedAuditEntry),
     ) -> Vec<String> {
         let mut problems = Vec::new();
         let marks: Vec<_> = mark.into_iter().chain(self.newest).collect();
@@ -150,7 +150,7 @@ impl Files {
     fn scan(
         &self,
         marks: &[AuditMark],
-        visit: &mut dyn FnMut(AuditEntry),
+        visit: &mut dyn FnMut(DetailedAuditEntry),
         problems: &mut Vec<String>,
     ) -> io::Result<()> {
         let (mut first, mut last, mut sizes) = (None, None::<AuditMark>, Vec::new());
@@ -159,7 +159,7 @@ impl Files {
             sizes.push(content.len() as u64);
             for text in complete_lines(&content) {
                 let expected = last.map_or(1, |it| it.number.saturating_add(1));
-                let line = serde_json::from_slice::<Line<AuditEntry>>(text).ok();
+                let line = serde_json::from_slice::<Line<DetailedAuditEntry>>(text).ok();
                 let number = line.as_ref().map_or(expected, |it| it.number);
                 let here = AuditMark {
                     number,
@@ -177,10 +177,10 @@ impl Files {
                                 "entries before number {number} were changed or removed"
                             ));
                         }
-                        if entry.action == ALTERED {
+                        if entry.request.action == ALTERED {
                             problems.push(format!(
                                 "at {:.0} it was found that {}",
-                                entry.time, entry.reason
+                                entry.request.time, entry.request.reason
                             ));
                         }
                         visit(entry);
@@ -310,7 +310,7 @@ mod tests {
 
     fn read(files: &Files, mark: Option<AuditMark>) -> (Vec<String>, Vec<String>) {
         let mut reasons = Vec::new();
-        let problems = files.read(mark, |entry| reasons.push(entry.reason));
+        let problems = files.read(mark, |entry| reasons.push(entry.request.reason));
         (reasons, problems)
     }
 

@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::admin_api::{AuditEntry, Verdict};
+use api_compat::protocol::route::Operation;
+use flotilla_control::Manager;
+use flotilla_model::admin_api::{AuditEntry, DetailedAuditEntry, Verdict};
 use flotilla_model::{Caller, ClientRole};
 use flotilla_planner::access::roles::Permission;
+use flotilla_planner::access::subject::{self, Subject};
+use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_transport::full;
 use http::StatusCode;
@@ -15,12 +19,14 @@ use jiff::Timestamp;
 
 use super::{AuditLog, verdict_of};
 use crate::Proxy;
-use crate::access::Action;
+use crate::access::{Action, fields_as_text};
 use crate::forward::exchange::read_body;
 use crate::forward::reply::Reply;
 
 /// The longest object or reason, in characters.
 const TEXT_MAX: usize = 400;
+/// The longest details, in characters.
+const DETAILS_MAX: usize = 4000;
 /// The longest response that is read for a reason or an ID.
 const RESPONSE_MAX_BYTES: usize = 64 << 10;
 
@@ -32,14 +38,17 @@ pub(crate) struct Record(Option<Box<Pending>>);
 #[derive(Debug)]
 pub(crate) struct Pending {
     log: Arc<AuditLog>,
-    entry: AuditEntry,
+    entry: DetailedAuditEntry,
     is_wanted: bool,
+    reported_fields: &'static [&'static str],
+    /// Set for a request that creates an object, whose name the cluster may choose.
+    creates: Option<(Operation, Arc<Manager>)>,
 }
 
 impl Pending {
     pub(crate) fn start(proxy: &Proxy, caller: &Caller, action: &Action<'_>) -> Record {
         Record(proxy.settings.audit.as_ref().map(|log| {
-            let entry = AuditEntry {
+            let request = AuditEntry {
                 time: clock::now(),
                 manager: proxy.manager.id().to_string(),
                 user: caller.identity.clone(),
@@ -52,20 +61,65 @@ impl Pending {
                 status: None,
                 reason: String::new(),
             };
+            let subject = action
+                .operation
+                .filter(|_| action.is_recorded)
+                .and_then(|operation| {
+                    let find =
+                        |view: &View<'_>| subject::find(view, caller, operation, action.reference);
+                    proxy.manager.view(find)
+                });
+            let Subject { name, id } = subject.unwrap_or_default();
+            let creates = action.operation.filter(|it| subject::is_create(*it));
             Box::new(Self {
                 log: Arc::clone(log),
-                entry,
+                entry: DetailedAuditEntry {
+                    request,
+                    object_name: name,
+                    object_id: id,
+                    details: action.details.chars().take(DETAILS_MAX).collect(),
+                },
                 is_wanted: action.is_recorded,
+                reported_fields: action.reported_fields,
+                creates: creates.map(|operation| (operation, Arc::clone(&proxy.manager))),
             })
         }))
     }
 
     fn set_status(&mut self, status: StatusCode) {
-        self.entry.status = Some(status.as_u16());
-        self.entry.verdict = verdict_of(status);
+        self.entry.request.status = Some(status.as_u16());
+        self.entry.request.verdict = verdict_of(status);
         // A client that is asked for its files sends the request again.
         self.is_wanted &= status != StatusCode::PRECONDITION_REQUIRED;
-        self.is_wanted |= self.entry.verdict == Verdict::Denied;
+        self.is_wanted |= self.entry.request.verdict == Verdict::Denied;
+    }
+
+    /// Returns true if the body of a response adds to the entry. Errors other than refusals may quote the request's body.
+    fn reads(&self, status: StatusCode) -> bool {
+        matches!(status, StatusCode::FORBIDDEN | StatusCode::CREATED)
+            || (status.is_success() && !self.reported_fields.is_empty())
+    }
+
+    fn read(&mut self, status: StatusCode, response: Json<'_>) {
+        let (entry, text) = (&mut self.entry, |field| response.get_folded(field)?.str());
+        if status == StatusCode::FORBIDDEN {
+            entry.request.reason = shortened(&text("message").unwrap_or_default());
+            return;
+        }
+        if !self.reported_fields.is_empty() {
+            entry.details = shortened(&fields_as_text(response, self.reported_fields));
+        }
+        let Some(id) = text("Id") else { return };
+        if entry.request.object.is_empty() || entry.request.action == "exec.create" {
+            entry.request.object = shortened(format!("{} {id}", entry.request.object).trim());
+        }
+        if let Some((operation, manager)) = &self.creates {
+            // The entry is for an admin, and the response came from the cluster.
+            let created =
+                manager.view(|view| subject::find(view, &Caller::local(), *operation, &id));
+            entry.object_name = created.map(|it| it.name).unwrap_or_default();
+            entry.object_id = shortened(&id);
+        }
     }
 }
 
@@ -83,26 +137,18 @@ impl Record {
         let Some(mut pending) = self.0 else { return };
         let status = reply.status();
         pending.set_status(status);
-        // Other errors may quote the request's body.
-        let (text, field) = match status {
-            StatusCode::FORBIDDEN => (&mut pending.entry.reason, "message"),
-            StatusCode::CREATED
-                if pending.entry.object.is_empty() || pending.entry.action == "exec.create" =>
-            {
-                (&mut pending.entry.object, "Id")
-            }
-            _ => return,
-        };
+        if !pending.reads(status) {
+            return;
+        }
         let is_short = reply
             .body()
             .size_hint()
             .exact()
             .is_some_and(|it| it <= RESPONSE_MAX_BYTES as u64);
         if is_short && let Ok(body) = read_body(reply.body_mut(), RESPONSE_MAX_BYTES).await {
-            let found = Json::parse(&body)
-                .ok()
-                .and_then(|it| it.get_folded(field)?.str());
-            *text = shortened(format!("{text} {}", found.unwrap_or_default()).trim());
+            if let Ok(response) = Json::parse(&body) {
+                pending.read(status, response);
+            }
             *reply.body_mut() = full(body);
         }
     }
@@ -115,7 +161,7 @@ impl Record {
             .err()
             .filter(|it| it.status == StatusCode::FORBIDDEN)
         {
-            pending.entry.reason = shortened(&error.message);
+            pending.entry.request.reason = shortened(&error.message);
         }
     }
 }
@@ -136,8 +182,13 @@ pub(crate) fn record_refusal(
 }
 
 /// Returns an entry about the log itself.
-pub(super) fn notice(manager: String, time: Timestamp, action: &str, reason: String) -> AuditEntry {
-    AuditEntry {
+pub(super) fn notice(
+    manager: String,
+    time: Timestamp,
+    action: &str,
+    reason: String,
+) -> DetailedAuditEntry {
+    DetailedAuditEntry::from(AuditEntry {
         time,
         user: format!("manager {manager}"),
         manager,
@@ -149,7 +200,7 @@ pub(super) fn notice(manager: String, time: Timestamp, action: &str, reason: Str
         verdict: Verdict::Failed,
         status: None,
         reason,
-    }
+    })
 }
 
 fn shortened(text: &str) -> String {
