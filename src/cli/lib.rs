@@ -41,6 +41,7 @@ mod rotate_keys;
 mod settings;
 mod superseded;
 mod team;
+mod user;
 mod volume;
 
 pub use crate::command::Error;
@@ -67,6 +68,7 @@ pub use rotate::Files;
 pub use rotate_keys::RotateKeys;
 pub use settings::Settings;
 pub use team::Team;
+pub use user::User;
 pub use volume::Volume;
 
 pub use environment::{Environment, default_socket, directory};

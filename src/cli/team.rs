@@ -36,7 +36,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Remove teams that own nothing, and revoke their certificates
+    /// Remove teams that own nothing, with their users and certificates
     #[command(visible_alias = "remove")]
     Rm {
         /// Team names

@@ -21,7 +21,7 @@ impl Realm {
 /// The source of a request or command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// The common name of a client certificate, `local` for a socket of this host, or a manager.
+    /// The name of a user or in a client certificate, `local` for another account of this host, or a manager.
     pub identity: String,
     /// The realm in which the caller's names are looked up.
     pub realm: Realm,
@@ -71,6 +71,14 @@ impl Caller {
     /// Returns an unauthenticated remote client.
     pub fn client_at(address: IpAddr) -> Self {
         Self::admin(format!("client at {}", address.to_canonical()))
+    }
+
+    /// Returns a client that was refused, for the audit log. It has the lowest role.
+    pub fn without_rights(identity: String) -> Self {
+        Self {
+            role: ClientRole::Discovery,
+            ..Self::admin(identity)
+        }
     }
 
     /// Returns a manager acting on its own behalf.

@@ -42,6 +42,7 @@ mod service_file;
 mod socket;
 mod tag;
 mod team;
+mod user;
 mod volume;
 mod volume_move;
 
@@ -88,6 +89,7 @@ pub use service_file::ServiceFile;
 pub use socket::{SocketRole, SocketScope};
 pub use tag::Tag;
 pub use team::{BadTeamName, Team, TeamName};
+pub use user::User;
 pub use volume::{
     KIND_LABEL, LOCAL_DRIVER, Volume, VolumeKind, VolumeLocation, VolumeOrigin, VolumeSpec,
 };

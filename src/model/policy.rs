@@ -59,6 +59,9 @@ pub struct Policy {
     pub ingress_health_port: u16,
     /// Whether new overlay networks, and the ingress's connections to tasks, are encrypted.
     pub encryption: bool,
+    /// Whether the managers' local sockets refuse accounts that are not users, instead of taking them for admins.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_unlisted_users: bool,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
@@ -90,6 +93,7 @@ impl Default for Policy {
             node_ingress: None,
             ingress_health_port: HEALTH_PORT,
             encryption: false,
+            refuses_unlisted_users: false,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
         }

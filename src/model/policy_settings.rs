@@ -21,7 +21,7 @@ use crate::{
 const NONE: &str = "none";
 
 /// The names of all settings.
-pub const KEYS: [&str; 33] = [
+pub const KEYS: [&str; 34] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -47,6 +47,7 @@ pub const KEYS: [&str; 33] = [
     "ingress-health-port",
     "encryption",
     "key-rotation",
+    "unlisted-users",
     "disk-check-interval",
     "disk-limit",
     "image-gc",
@@ -87,6 +88,9 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
         "node-ingress" => policy.node_ingress = node_ingress(text)?,
         "ingress-health-port" => policy.ingress_health_port = ingress_health_port(text)?,
         "encryption" => policy.encryption = encryption(text)?,
+        "unlisted-users" => {
+            policy.refuses_unlisted_users = keyword(text, &[("admin", false), ("refuse", true)])?;
+        }
         "key-rotation" => policy.key_rotation = key_rotation(text)?,
         known if policy.monitoring.set(known, text)? => {}
         _ => {
@@ -150,6 +154,8 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         },
         "ingress-health-port" => policy.ingress_health_port.to_string(),
         "encryption" => if policy.encryption { "on" } else { "off" }.to_owned(),
+        "unlisted-users" if policy.refuses_unlisted_users => "refuse".to_owned(),
+        "unlisted-users" => "admin".to_owned(),
         "key-rotation" => humantime::format_duration(policy.key_rotation).to_string(),
         "upload-max-size" => memory(policy.upload_limits.bytes),
         "upload-max-files" => policy.upload_limits.files.to_string(),
@@ -349,6 +355,7 @@ mod tests {
             ),
             ("ingress-health-port", "81"),
             ("encryption", "ON"),
+            ("unlisted-users", " Refuse"),
             ("key-rotation", "1h"),
             ("default-network-driver", "overlay"),
         ] {

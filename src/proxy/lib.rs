@@ -46,11 +46,11 @@ use crate::forward::reply::Outcome;
 pub use audit::{AuditLog, keep_audit_log};
 pub use dashboard::team::Team;
 pub use docker::swarm::publish_swarm_events;
+pub use server::admitted::close_revoked_connections;
 pub use server::listener::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
 pub use server::local_node::serve_local_node;
 pub use server::node_sockets::serve_nodes;
 pub use server::scoped_sockets::serve_scoped_sockets;
-pub use server::tls::close_revoked_connections;
 
 /// The API server's settings.
 #[derive(Debug, Clone)]
@@ -99,7 +99,7 @@ pub struct Proxy {
     versions: docker::system::Advertised,
     dashboard: dashboard::Shared,
     open: Open,
-    admitted: server::tls::Admitted,
+    admitted: server::admitted::Admitted,
     turns: server::turns::Turns,
 }
 
@@ -123,7 +123,7 @@ impl Proxy {
             dashboard: dashboard::Shared::default(),
             open: Open::default(),
             turns: server::turns::Turns::default(),
-            admitted: server::tls::Admitted::default(),
+            admitted: server::admitted::Admitted::default(),
         }
     }
 

@@ -6,9 +6,9 @@ use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
-    files, images, managers, monitoring, moves, nodes, placements, port_owners, promotion, protection, replaced,
-    restarts, rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_holds,
-    volume_moves, volumes,
+    files, images, managers, monitoring, moves, nodes, placements, port_owners, promotion,
+    protection, replaced, restarts, rotation, services, stray_volumes, superseded, tasks, teams,
+    uploads, volume_holds, volume_moves, volumes,
 };
 
 impl Cluster {
@@ -89,6 +89,7 @@ impl Cluster {
             )),
             Command::RotateKeys(new) => crate::key_rotations::rotate(self, new),
             Command::StepTeam { step } => teams::step(self, step),
+            Command::SetUser { user } => crate::users::set(self, user),
             Command::SignOut { session, expires } => {
                 Ok(certificates::sign_out(self, session, expires))
             }

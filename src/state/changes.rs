@@ -17,6 +17,12 @@ pub fn certificates_differ(cluster: &Cluster, other: &Cluster) -> bool {
     !cluster.certificates.ptr_eq(&other.certificates)
 }
 
+/// Returns true if the rights of an account on the managers' hosts may differ.
+pub fn users_differ(cluster: &Cluster, other: &Cluster) -> bool {
+    !cluster.users.ptr_eq(&other.users)
+        || cluster.policy().refuses_unlisted_users != other.policy().refuses_unlisted_users
+}
+
 /// Returns the nodes that were added, changed or removed since `before`. Linear in the number of changes.
 pub fn updated_nodes(cluster: &Cluster, before: &Cluster) -> Vec<NodeId> {
     let nodes = before.nodes.diff(&cluster.nodes);

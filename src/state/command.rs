@@ -8,7 +8,7 @@ use flotilla_model::generic::Counts;
 use flotilla_model::{
     Availability, BlobId, ClientAccess, ClientName, ClusterId, ContainerId, Digest, EngineFacts,
     FileId, ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
-    RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, TeamName, VolumeMove,
+    RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, TeamName, User, VolumeMove,
     VolumeSpec,
 };
 use flotilla_switch_protocol::agent::{self, Keys};
@@ -21,9 +21,9 @@ use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
 use crate::{
     ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
-    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES,
-    SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES, TaskStep,
-    TeamStep, UPLOADS, VOLUME_RECOVERY,
+    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION, RestartStep, SAFE_MOVES,
+    SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES,
+    TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -76,6 +76,11 @@ pub enum Command {
     StepTeam {
         /// The change.
         step: TeamStep,
+    },
+    /// Adds, changes or removes a user.
+    SetUser {
+        /// The user from now on.
+        user: User,
     },
     /// Ends a dashboard session.
     SignOut {
@@ -723,7 +728,8 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
-            Self::SetListeners { .. } => OWNERS,
+            Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
+            Self::SetPolicy(policy) if policy.refuses_unlisted_users => OWNERS,
             Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
             Self::LoseVolume { .. }
             | Self::HoldUnknownVolume { .. }

@@ -57,6 +57,7 @@ mod tests;
 mod time;
 mod tombstones;
 pub mod uploads;
+mod users;
 pub mod volume_holds;
 pub mod volume_moves;
 mod volumes;
@@ -67,10 +68,10 @@ use std::sync::{Arc, LazyLock};
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
-    Availability, BackupRepository, BlobId, ClientCertificate, ClusterId, ContainerId, Digest,
-    FileId, ManagerId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Policy, Realm, RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SocketScope,
-    SwarmMode, Tag, Task, TaskId, TeamName, Volume, VolumeMove,
+    Availability, BackupRepository, BlobId, ClientCertificate, ClientName, ClusterId, ContainerId,
+    Digest, FileId, ManagerId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName,
+    Placement, Policy, Realm, RequestId, Resources, Serial, Service, ServiceFile, ServiceId,
+    SocketScope, SwarmMode, Tag, Task, TaskId, TeamName, User, Volume, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
@@ -162,6 +163,7 @@ pub struct Cluster {
     /// The clients' certificates, revoked ones too, until some days after they expire.
     certificates: OrdMap<Serial, Arc<ClientCertificate>>,
     teams: OrdMap<TeamName, teams::TeamRecord>,
+    users: OrdMap<ClientName, User>,
     /// The dashboard sessions that were ended early, until they would have expired.
     signed_out: OrdMap<Digest, Timestamp>,
     audit_marks: OrdMap<ManagerId, AuditMark>,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::{
     BackupRepository, BlobId, ClientCertificate, Digest, FileId, ManagerId, Network, NetworkId,
-    Node, NodeId, Placement, ServiceId, Tag, Volume, VolumeMove,
+    Node, NodeId, Placement, ServiceId, Tag, User, Volume, VolumeMove,
 };
 use imbl::OrdMap;
 use jiff::Timestamp;
@@ -73,6 +73,8 @@ struct SnapshotRef<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     teams: Vec<&'a TeamRecord>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    users: Vec<&'a User>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     signed_out: Vec<(&'a Digest, &'a Timestamp)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     audit_marks: Vec<(&'a ManagerId, &'a AuditMark)>,
@@ -132,6 +134,8 @@ struct Snapshot {
     certificates: Vec<ClientCertificate>,
     #[serde(default)]
     teams: Vec<TeamRecord>,
+    #[serde(default)]
+    users: Vec<User>,
     #[serde(default)]
     signed_out: Vec<(Digest, Timestamp)>,
     #[serde(default)]
@@ -254,6 +258,11 @@ impl Cluster {
                 .into_iter()
                 .map(|it| (it.team.name.clone(), it))
                 .collect(),
+            users: read
+                .users
+                .into_iter()
+                .map(|it| (it.name.clone(), it))
+                .collect(),
             signed_out: read.signed_out.into_iter().collect(),
             audit_marks: read.audit_marks.into_iter().collect(),
             listeners: read.listeners.into_iter().collect(),
@@ -320,6 +329,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         key_rotations: &cluster.key_rotations,
         certificates: cluster.certificates.values().map(Arc::as_ref).collect(),
         teams: cluster.teams.values().collect(),
+        users: cluster.users.values().collect(),
         signed_out: cluster.signed_out.iter().collect(),
         audit_marks: cluster.audit_marks.iter().collect(),
         listeners: cluster.listeners.iter().collect(),

@@ -28,7 +28,7 @@ pub enum TeamStep {
         /// The team from now on.
         after: Box<Team>,
     },
-    /// Removes a team and revokes its certificates. Rejected while it owns objects.
+    /// Removes a team and its users, and revokes its certificates. Rejected while it owns objects.
     Remove(TeamName),
     /// Records that a registry has let a team read this image reference.
     Pulled(TeamName, String),
@@ -128,6 +128,7 @@ fn remove(cluster: &mut Cluster, team: &TeamName) -> Result<(), Refusal> {
     let members = members.filter(|it| it.access.team.as_ref() == Some(team));
     let members = members.map(|it| it.serial).collect();
     certificates::revoke_certificates(cluster, members);
+    crate::users::remove_members(cluster, team);
     cluster.teams.remove(team);
     Ok(())
 }

@@ -146,6 +146,10 @@ pub struct Settings {
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text")]
     pub encryption: Option<String>,
+    /// Rights of the accounts on a manager's host that `flotilla user ls` does not list: `admin` or `refuse` [default: admin]
+    #[arg(long, value_name = "MODE")]
+    #[serde(deserialize_with = "text")]
+    pub unlisted_users: Option<String>,
     /// Lifetime of the nodes' WireGuard keys [default: 24h]
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
@@ -412,6 +416,7 @@ impl Settings {
             node_ingress: one("node-ingress"),
             ingress_health_port: one("ingress-health-port"),
             encryption: one("encryption"),
+            unlisted_users: one("unlisted-users"),
             key_rotation: one("key-rotation"),
             disk_check_interval: one("disk-check-interval"),
             disk_limit: one("disk-limit"),

@@ -148,6 +148,7 @@ fn every_flag_is_a_variable_and_a_key() {
             "node-ingress" => "zone==a",
             "ingress-health-port" => "4800",
             "encryption" => "on",
+            "unlisted-users" => "refuse",
             "key-rotation" => "1h",
             "overlay-pool" => "10.64.0.0/12",
             "default-network-driver" => "overlay",

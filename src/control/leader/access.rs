@@ -1,6 +1,6 @@
-//! Commits the changes of teams, dashboard sessions and audit marks.
+//! Commits the changes of teams, users, dashboard sessions and audit marks.
 
-use flotilla_model::{Caller, Digest, RequestId};
+use flotilla_model::{Caller, Digest, RequestId, User};
 use flotilla_runtime::clock;
 use flotilla_state::{AuditMark, Command, TeamStep};
 use futures_util::future::BoxFuture;
@@ -15,6 +15,11 @@ impl Core {
     /// Changes a team.
     pub fn step_team(&self, step: TeamStep, caller: Caller) -> Committing<'_> {
         self.commit_access(Command::StepTeam { step }, caller)
+    }
+
+    /// Adds, changes or removes a user.
+    pub fn set_user(&self, user: User, caller: Caller) -> Committing<'_> {
+        self.commit_access(Command::SetUser { user }, caller)
     }
 
     /// Ends a dashboard session on all managers.

@@ -25,6 +25,7 @@ mod role;
 mod rotation;
 mod scaling;
 mod teams;
+mod users;
 mod volumes;
 
 pub use alerts::{ALERTS, Alert, Alerts};
@@ -58,6 +59,7 @@ pub use role::{ClientRole, Role};
 pub use rotation::{CONFIGS, RotatedBy, RotatedService, Rotation, RotationRequest, SECRETS};
 pub use scaling::ScaleDecision;
 pub use teams::{TEAMS, Team, TeamRequest};
+pub use users::{USERS, User, UserRequest};
 pub use volumes::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
 
 // Aliases for compatibility with existing clients.

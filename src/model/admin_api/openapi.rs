@@ -42,6 +42,7 @@ fn document() -> Value {
     rotation(&mut api);
     access(&mut api);
     teams(&mut api);
+    users(&mut api);
     audit(&mut api);
     monitoring(&mut api);
     managers(&mut api);
@@ -441,6 +442,22 @@ fn teams(api: &mut Api) {
         .path("team", "The team's name.")
         .no_content("Removed. Its certificates are revoked.")
         .error(409, "The team owns objects.");
+}
+
+fn users(api: &mut Api) {
+    api.operation("get", USERS, "listUsers", "List users")
+        .json::<Vec<User>>(200, "The users by name, including removed ones.");
+    api.operation("post", USERS, "setUser", "Add a user, or change its role")
+        .body::<UserRequest>()
+        .json::<User>(200, "The user.");
+    api.operation(
+        "delete",
+        &format!("{USERS}/{{user}}"),
+        "removeUser",
+        "Remove a user",
+    )
+    .path("user", "The account's name.")
+    .json::<User>(200, "The user, who is refused from now on.");
 }
 
 fn audit(api: &mut Api) {

@@ -2,6 +2,7 @@
 //!
 //! | module | decides |
 //! | --- | --- |
+//! | [`accounts`] | which role an account on a manager's host has |
 //! | [`roles`] | which routes a role may use |
 //! | [`redaction`] | what is hidden from a response |
 //! | [`operator`] | which changes count as scaling and restarting |
@@ -16,6 +17,7 @@
 //!
 //! **Invariant**: whatever is not listed as allowed is refused.
 
+pub mod accounts;
 pub mod binds;
 pub mod container;
 pub mod images;

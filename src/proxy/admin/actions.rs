@@ -82,5 +82,10 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
             .detailing(TEAM_FIELDS),
         O::UpdateTeam(team) => change("team.update", team).detailing(TEAM_FIELDS),
         O::RemoveTeam(team) => change("team.remove", team),
+        O::Users => Action::read("user.list", Administer, none),
+        O::SetUser => change("user.add", none)
+            .naming("Name")
+            .reporting(&["Role", "Team"]),
+        O::RemoveUser(user) => change("user.remove", user),
     })
 }

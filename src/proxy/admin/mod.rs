@@ -22,6 +22,7 @@ mod requests;
 mod rotation;
 mod routes;
 mod teams;
+mod users;
 mod validity;
 mod volume_moves;
 
@@ -221,6 +222,9 @@ async fn perform(
             teams::update(proxy, &team, requests::read_json(body)?, caller).await
         }
         Operation::RemoveTeam(team) => teams::remove(proxy, &team, caller).await,
+        Operation::Users => users::list(proxy),
+        Operation::SetUser => users::set(proxy, requests::read_json(body)?, caller).await,
+        Operation::RemoveUser(user) => users::remove(proxy, &user, caller).await,
         Operation::Audit => Box::pin(crate::audit::read_all(proxy, query)).await,
         Operation::Networks => networks::check_all(proxy, query).await,
         Operation::Network(network) => networks::check(proxy, &network, query).await,

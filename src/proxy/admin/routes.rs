@@ -48,6 +48,9 @@ pub(super) enum Operation {
     CreateTeam,
     UpdateTeam(String),
     RemoveTeam(String),
+    Users,
+    SetUser,
+    RemoveUser(String),
     Audit,
     Alerts,
     Disks,
@@ -104,6 +107,14 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             ("POST", [""]) => Some(Operation::CreateTeam),
             ("POST", ["", team, "update"]) => name(team).map(Operation::UpdateTeam),
             ("DELETE", ["", team]) => name(team).map(Operation::RemoveTeam),
+            _ => None,
+        };
+    }
+    if let Some(rest) = path.strip_prefix(admin_api::USERS) {
+        return match (method.as_str(), &*rest.split('/').collect::<Vec<_>>()) {
+            ("GET", [""]) => Some(Operation::Users),
+            ("POST", [""]) => Some(Operation::SetUser),
+            ("DELETE", ["", user]) => name(user).map(Operation::RemoveUser),
             _ => None,
         };
     }

@@ -16,6 +16,7 @@ use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
 use flotilla_model::files::Process;
 use flotilla_model::{Caller, ManagerId};
+use flotilla_planner::access::accounts::are_restricted;
 use flotilla_runtime::fd_budget::{exceeds_client_budget, run_unauthenticated};
 use flotilla_runtime::spawn::{Stopping, spawn_detached};
 use flotilla_transport::{Connection, keep_alive};
@@ -28,6 +29,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::Proxy;
 use crate::forward::exchange::Peer;
+use crate::server::accounts::{self, sign_in};
 use crate::server::body_drain::CutOff;
 use crate::server::cross_origin::Transport;
 use crate::server::linger::Lingering;
@@ -64,6 +66,11 @@ pub enum Listener {
 impl Listener {
     /// Binds a unix socket, replacing a stale one left by a killed manager.
     pub fn unix(path: &Path) -> BoxFuture<'_, io::Result<Self>> {
+        // The same mode as dockerd's socket: access amounts to root on every node, unless the account has another role.
+        Self::unix_with_mode(path, 0o660)
+    }
+
+    pub(crate) fn unix_with_mode(path: &Path, mode: u32) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
             if let Some(parent) = path.parent() {
                 std::fs::create_dir_all(parent)?;
@@ -81,8 +88,7 @@ impl Listener {
                 Err(_) => {}
             }
             let listener = UnixListener::bind(path)?;
-            // The same mode as dockerd's socket: access amounts to root on every node.
-            std::fs::set_permissions(path, Permissions::from_mode(0o660))?;
+            std::fs::set_permissions(path, Permissions::from_mode(mode))?;
             Ok(Self::Unix(listener, SocketFile(path.to_owned())))
         })
     }
@@ -149,13 +155,22 @@ impl Drop for OpenGuard {
 
 /// Serves the clients of one listener until the manager stops.
 pub fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) -> BoxFuture<'static, ()> {
-    Box::pin(serve_scoped(listener, Scope::Cluster, proxy, stopping))
+    Box::pin(serve_to(listener, Audience::Accounts, proxy, stopping))
 }
 
-/// Like [`serve`], for a local socket whose requests have this scope.
-pub(crate) async fn serve_scoped(
+/// The local clients of a listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// The host's accounts, each with its own rights.
+    Accounts,
+    /// Containers that an admin has given full access in this scope. Their user IDs mean nothing on the host.
+    Containers(Scope),
+}
+
+/// Like [`serve`], for a certain audience.
+pub(crate) async fn serve_to(
     listener: Listener,
-    scope: Scope,
+    audience: Audience,
     proxy: Arc<Proxy>,
     stopping: Stopping,
 ) {
@@ -167,15 +182,12 @@ pub(crate) async fn serve_scoped(
             accepted = accept(&listener, &proxy.open) => accepted,
         };
         match accepted {
-            Ok((mut client, is_over_limit)) => {
-                if let Client::Known(_, peer) = &mut client {
-                    peer.scope = scope;
-                }
+            Ok((client, is_over_limit)) => {
                 let (proxy, stopping, guard) =
                     (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
                 spawn_detached(tracing::debug_span!("client", peer = %client), async move {
                     let _guard = guard;
-                    client.serve(is_over_limit, proxy, stopping).await;
+                    client.serve(audience, is_over_limit, proxy, stopping).await;
                 });
                 if is_over_limit {
                     tokio::time::sleep(OVERLOAD_DELAY).await;
@@ -227,7 +239,9 @@ pub(crate) fn connect_as(peer: Peer, proxy: Arc<Proxy>, stopping: Stopping) -> D
 
 /// A client that has connected.
 enum Client {
-    Known(Connection, Peer),
+    Unix(UnixStream, Peer),
+    /// It uses TCP without TLS.
+    Tcp(TcpStream, Peer),
     /// Its handshake has not begun.
     Tls(TcpStream, SocketAddr),
 }
@@ -235,7 +249,7 @@ enum Client {
 impl fmt::Display for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Known(_, peer) => f.write_str(&peer.identity),
+            Self::Unix(_, peer) | Self::Tcp(_, peer) => f.write_str(&peer.identity),
             Self::Tls(_, address) => write!(f, "{}", address.ip()),
         }
     }
@@ -243,9 +257,38 @@ impl fmt::Display for Client {
 
 impl Client {
     /// Serves the connection. Other managers are exempt from the connection limit.
-    async fn serve(self, is_over_limit: bool, proxy: Arc<Proxy>, mut stopping: Stopping) {
+    async fn serve(
+        self,
+        audience: Audience,
+        is_over_limit: bool,
+        proxy: Arc<Proxy>,
+        mut stopping: Stopping,
+    ) {
         let (connection, peer) = match self {
-            Self::Known(connection, peer) => (connection, peer),
+            Self::Unix(stream, peer) if let Audience::Containers(scope) = audience => {
+                (Box::new(stream) as Connection, Peer { scope, ..peer })
+            }
+            Self::Unix(stream, peer) => {
+                let account = accounts::of_uid(stream.peer_cred().map(|it| it.uid())).await;
+                let Some((connection, caller)) = sign_in(&proxy, stream, account, false).await
+                else {
+                    return;
+                };
+                (connection, Peer { caller, ..peer })
+            }
+            // Finding the account takes a scan of the host's connections.
+            Self::Tcp(stream, peer)
+                if peer.transport == Transport::Loopback
+                    && are_restricted(&proxy.manager.cluster()) =>
+            {
+                let account = accounts::of_loopback(&stream).await;
+                let Some((connection, caller)) = sign_in(&proxy, stream, account, false).await
+                else {
+                    return;
+                };
+                (connection, Peer { caller, ..peer })
+            }
+            Self::Tcp(stream, peer) => (Box::new(stream) as Connection, peer),
             Self::Tls(stream, address) => {
                 let result = tokio::select! {
                     biased;
@@ -299,7 +342,7 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
                 ..Peer::new(Caller::local(), identity, Transport::Unix)
             };
             let is_over_limit = exceeds_client_budget(&stream, open.count());
-            return Ok((Client::Known(Box::new(stream), peer), is_over_limit));
+            return Ok((Client::Unix(stream, peer), is_over_limit));
         }
         Listener::Tcp(listener) | Listener::Tls(listener) => listener.accept().await?,
     };
@@ -315,7 +358,7 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
         false => (Caller::client_at(ip), Transport::Tcp),
     };
     let peer = Peer::new(caller, ip.to_string(), transport);
-    Ok((Client::Known(Box::new(stream), peer), is_over_limit))
+    Ok((Client::Tcp(stream, peer), is_over_limit))
 }
 
 async fn serve_connection(

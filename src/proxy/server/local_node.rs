@@ -20,11 +20,14 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 
 use crate::Proxy;
-use crate::server::listener::{Listener, serve, serve_scoped};
+use crate::server::listener::{Audience, Listener, serve_to};
 use crate::server::node_scope::Scope;
 
 /// Reconciliation interval. The paths visible to the engine may change.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// The mode of the sockets until they get that of the engine's. They ignore the roles of users, so the manager's group
+/// must not reach them.
+const OWNER_ONLY: u32 = 0o600;
 /// Delay after a failed reconciliation.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -59,7 +62,13 @@ pub fn serve_local_node(
             return;
         };
         let serving_node = async {
-            serve_scoped(node, Scope::Node, Arc::clone(&proxy), stopping.clone()).await;
+            serve_to(
+                node,
+                Audience::Containers(Scope::Node),
+                Arc::clone(&proxy),
+                stopping.clone(),
+            )
+            .await;
             // Agents keep their engine while the manager is stopped. The link is resolved in their containers.
             if let Err(error) =
                 std::os::unix::fs::symlink(ENGINE_SOCKET, directory.join(NODE_SOCKET))
@@ -68,7 +77,12 @@ pub fn serve_local_node(
             }
         };
         tokio::join!(
-            serve(cluster, Arc::clone(&proxy), stopping.clone()),
+            serve_to(
+                cluster,
+                Audience::Containers(Scope::Cluster),
+                Arc::clone(&proxy),
+                stopping.clone()
+            ),
             serving_node,
             stopping
                 .clone()
@@ -79,12 +93,12 @@ pub fn serve_local_node(
 
 /// Opens the sockets of both scopes in the directory: the cluster's, then the node's.
 async fn open(directory: &Path, proxy: &Proxy) -> io::Result<(Listener, Listener)> {
-    let cluster = Listener::unix(&directory.join(SOCKET)).await?;
+    let cluster = Listener::unix_with_mode(&directory.join(SOCKET), OWNER_ONLY).await?;
     let path = directory.join(NODE_SOCKET);
     if path.is_symlink() {
         std::fs::remove_file(&path)?;
     }
-    let node = Listener::unix(&path).await?;
+    let node = Listener::unix_with_mode(&path, OWNER_ONLY).await?;
     std::fs::write(directory.join(NODE_MARK), "")?;
     std::fs::write(directory.join(proxy.manager.id().to_string()), "")?;
     Ok((cluster, node))

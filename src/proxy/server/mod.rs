@@ -1,5 +1,7 @@
 //! The HTTP server: listeners, TLS, connection handling and request dispatch.
 
+pub(crate) mod accounts;
+pub(crate) mod admitted;
 pub(crate) mod body_drain;
 pub(crate) mod cross_origin;
 mod dispatch;

@@ -4,7 +4,7 @@
 //! hosts may have used that name before they joined. The cluster observes these changes like any made directly on an
 //! engine.
 //!
-//! **Invariant**: requests are not read unless the engine is unreachable.
+//! **Invariant**: only admins reach an engine, and their requests are not read.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use crate::Proxy;
 use crate::forward::reply::from_engine;
 use crate::forward::splice;
 use crate::server::listener::{ACCEPT_RETRY_DELAY, Listener, OVERLOAD_DELAY, reject_over_limit};
-use crate::server::raw_hijack;
+use crate::server::{accounts, raw_hijack};
 
 /// Returns the path of a node's socket: `/run/flotilla-host1.sock` beside `/run/flotilla.sock`.
 pub(crate) fn node_socket_path(cluster_socket: &Path, node: &NodeName) -> PathBuf {
@@ -105,8 +105,12 @@ async fn serve_node(cluster_socket: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) 
     }
 }
 
-/// Splices a client's connection to the engine.
+/// Splices an admin's connection to the engine.
 async fn splice_client(proxy: Arc<Proxy>, host: Arc<Host>, client: UnixStream) {
+    let account = accounts::of_uid(client.peer_cred().map(|it| it.uid())).await;
+    let Some((client, _)) = accounts::sign_in(&proxy, client, account, true).await else {
+        return;
+    };
     match host.dial().await {
         Ok(engine) => splice::join(&host, client, engine).await,
         Err(error) => {

@@ -2,13 +2,8 @@
 //!
 //! **Invariant**: revoking a certificate closes its connections, and none of its requests is served afterwards.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
@@ -16,21 +11,17 @@ use flotilla_model::files::Hasher;
 use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
 use flotilla_peers::{InboundPeer, Managers, Purpose};
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, KEY_ROTATION, changes};
+use flotilla_state::KEY_ROTATION;
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::{HostNames, Subject};
-use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::Mutex;
-use rustix::net::{Shutdown, shutdown};
 use rustls::server::Acceptor;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
-use tokio_rustls::server::TlsStream;
 
 use crate::Proxy;
 use crate::forward::exchange::Peer;
+use crate::server::admitted::{ClientStream, Credential};
 use crate::server::cross_origin::Transport;
 use crate::server::raw_hijack;
 
@@ -42,60 +33,6 @@ const EXPIRY_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24
 const HTTP2: &[u8] = b"h2";
 /// The first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
-
-/// The open connections of clients with certificates of the cluster.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Admitted(Arc<Mutex<BTreeMap<u64, (Serial, OwnedFd)>>>);
-
-impl Admitted {
-    fn enter(&self, serial: Serial, stream: &TcpStream) -> io::Result<Entry> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let socket = stream.as_fd().try_clone_to_owned()?;
-        self.0.lock().insert(number, (serial, socket));
-        Ok(Entry {
-            number,
-            admitted: self.clone(),
-        })
-    }
-
-    /// Closes the connections whose certificates are no longer valid.
-    fn close_revoked_connections(&self, cluster: &Cluster) {
-        for (serial, socket) in self.0.lock().values() {
-            if !cluster.admits(*serial) {
-                // The connection may already be closed.
-                let _ = shutdown(socket, Shutdown::Both);
-            }
-        }
-    }
-}
-
-/// Unregisters a connection on drop.
-struct Entry {
-    number: u64,
-    admitted: Admitted,
-}
-
-impl Drop for Entry {
-    fn drop(&mut self) {
-        self.admitted.0.lock().remove(&self.number);
-    }
-}
-
-/// Closes connections as their certificates are revoked. Runs until it is cancelled.
-pub fn close_revoked_connections(proxy: Arc<Proxy>) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let mut changes = proxy.manager.watch();
-        let mut seen = proxy.manager.cluster();
-        while changes.changed().await.is_ok() {
-            let now = proxy.manager.cluster();
-            if changes::certificates_differ(&now, &seen) {
-                proxy.admitted.close_revoked_connections(&now);
-            }
-            seen = now;
-        }
-    })
-}
 
 /// A peer that has completed the TLS handshake.
 pub(crate) enum TlsPeer {
@@ -158,7 +95,11 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
             Err(_) => Caller::client_at(address),
         };
         let certificate = subject.serial.filter(|_| server.uses_cluster_ca());
-        let entry = certificate.map(|serial| proxy.admitted.enter(serial, stream.get_ref().0));
+        let entry = certificate.map(|serial| {
+            proxy
+                .admitted
+                .enter(Credential::Certificate(serial), stream.get_ref().0)
+        });
         let connection = ClientStream {
             stream,
             _entry: entry.transpose()?,
@@ -219,56 +160,6 @@ fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<Strin
             "WARNING: your certificate expires on {day}: `flotilla client-cert {name}{options} --force` renews it"
         )
     })
-}
-
-/// A client's TLS connection.
-struct ClientStream {
-    stream: TlsStream<TcpStream>,
-    _entry: Option<Entry>,
-}
-
-impl AsyncRead for ClientStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
-            // Many clients disconnect without `close_notify`. Treat that as EOF, as on plain TCP.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-            read => Poll::Ready(read),
-        }
-    }
-}
-
-impl AsyncWrite for ClientStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,40 @@
+//! The users: accounts on the managers' hosts that have a role.
+//!
+//! **Invariant**: an entry is never deleted, because an account without one may be an admin.
+
+use flotilla_model::{ClientName, TeamName, User};
+
+use crate::{Change, Cluster, Refusal};
+
+impl Cluster {
+    /// Returns all users by name, including removed ones.
+    pub fn users(&self) -> impl Iterator<Item = &User> {
+        self.users.values()
+    }
+
+    /// Returns the entry of an account.
+    pub fn user(&self, name: &ClientName) -> Option<&User> {
+        self.users.get(name)
+    }
+}
+
+pub(super) fn set(cluster: &mut Cluster, user: User) -> Result<Change, Refusal> {
+    if let Some(team) = &user.team {
+        cluster.team(team)?;
+    }
+    cluster.users.insert(user.name.clone(), user);
+    Ok(Change::Team)
+}
+
+/// Removes the members of a team, so that they do not join a later team of that name.
+pub(super) fn remove_members(cluster: &mut Cluster, team: &TeamName) {
+    let members = cluster
+        .users()
+        .filter(|user| user.team.as_ref() == Some(team));
+    for name in members.map(|user| user.name.clone()).collect::<Vec<_>>() {
+        let (role, team) = (None, None);
+        cluster
+            .users
+            .insert(name.clone(), User { name, role, team });
+    }
+}
