@@ -27,7 +27,7 @@ pub struct Team {
 enum Command {
     /// Create a team
     Create(Options),
-    /// Change a team. Its existing containers stay as they are
+    /// Change a team, and list the objects that still use a withdrawn grant
     Update(Update),
     /// List teams and what they use
     #[command(visible_alias = "list")]

@@ -26,6 +26,9 @@ pub struct Team {
     /// The exceptions that an admin has granted.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub grants: BTreeSet<Grant>,
+    /// The grants that it has lost. Its older objects may still use them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub withdrawn: BTreeSet<Grant>,
 }
 
 impl Team {
@@ -38,6 +41,7 @@ impl Team {
             pids_limit: 4096,
             constraints: Vec::new(),
             grants: BTreeSet::new(),
+            withdrawn: BTreeSet::new(),
         }
     }
 

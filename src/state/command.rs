@@ -729,6 +729,7 @@ impl Command {
         match self {
             Self::RaiseFeatureLevel { level } => *level,
             Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
+            Self::StepTeam { step } if step.needs_owners() => OWNERS,
             Self::SetPolicy(policy) if policy.refuses_unlisted_users => OWNERS,
             Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
             Self::LoseVolume { .. }

@@ -34,6 +34,16 @@ pub enum TeamStep {
     Pulled(TeamName, String),
 }
 
+impl TeamStep {
+    /// Returns true if a manager below [`OWNERS`](crate::OWNERS) would not understand the step.
+    pub(super) fn needs_owners(&self) -> bool {
+        match self {
+            Self::Set { after, .. } => !after.withdrawn.is_empty(),
+            Self::Remove(_) | Self::Pulled(..) => false,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct TeamRecord {
     #[serde(serialize_with = "write_team", deserialize_with = "read_team")]

@@ -62,7 +62,8 @@ pub struct Team {
     pub constraints: Vec<String>,
     /// Its exceptions from the rules for deployers.
     pub grants: Vec<String>,
-    /// The properties of nodes that let its containers reach a host. Only admins get them.
+    /// The properties of nodes that let its containers reach a host, and the objects that still use a withdrawn grant.
+    /// Only admins get them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -28,6 +28,26 @@ pub fn is_granted(team: &Team, path: &str, is_read_only: bool) -> bool {
     is_writable(path) || (is_read_only && (is_readable || PUBLIC.contains(&path)))
 }
 
+/// Returns a warning for each granted path that lies in a directory to which the team could write before.
+pub(super) fn link_warnings(team: &Team) -> impl Iterator<Item = String> {
+    let formerly_writable = team.withdrawn.iter().filter_map(|grant| match grant {
+        Grant::Bind(path) | Grant::BindEntries(path) => Some(path),
+        _ => None,
+    });
+    formerly_writable.filter_map(|written| {
+        let grant = team.grants.iter().find(|grant| match grant {
+            Grant::Bind(path) | Grant::BindEntries(path) => paths::below(path, written).is_some(),
+            Grant::BindReadOnly(path) => {
+                paths::below(path, written).is_some() || paths::below(written, path).is_some()
+            }
+            _ => false,
+        })?;
+        Some(format!(
+            "the team could write to {written}, and the grant {grant} follows symbolic links there: check that it has left none"
+        ))
+    })
+}
+
 /// Fails if a create body mounts a path of its host that the team was not granted.
 pub fn check(team: &Team, body: &[u8]) -> Result<(), ApiError> {
     let body = Json::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
@@ -46,10 +66,16 @@ pub fn check_all(team: &Team, mut binds: impl Iterator<Item = Bind>) -> Result<(
         "the bind mount of {:.200} (HostConfig.Binds or Mounts)",
         bind.source
     );
-    Err(match bind.is_read_only {
-        true => needs_grant(team, what, &Grant::BindReadOnly(bind.source)),
-        false => needs_grant(team, what, &Grant::Bind(bind.source)),
-    })
+    Err(needs_grant(team, what, &grant_for(bind)))
+}
+
+/// Returns the narrowest grant that allows a bind mount.
+pub(super) fn grant_for(bind: Bind) -> Grant {
+    if bind.is_read_only {
+        Grant::BindReadOnly(bind.source)
+    } else {
+        Grant::Bind(bind.source)
+    }
 }
 
 /// Fails if a mount of the client's files is a part of stored data. A container could have replaced that part with a

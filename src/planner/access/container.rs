@@ -169,8 +169,7 @@ fn check_isolation(team: &Team, host: &Value) -> Result<(), ApiError> {
         return Err(admin_only(team, "HostConfig.NetworkMode=host"));
     }
     for capability in items(&host["CapAdd"]).map(text) {
-        let grant = Grant::capability(capability);
-        if !CAPABILITIES.iter().any(|it| Grant::capability(it) == grant) {
+        if let Some(grant) = grant_for_capability(capability) {
             expect_grant(team, format!("HostConfig.CapAdd={capability:.40}"), &grant)?;
         }
     }
@@ -193,6 +192,15 @@ fn check_isolation(team: &Team, host: &Value) -> Result<(), ApiError> {
         members(&log["Config"]).map(|it| it.0),
         &LOG_OPTIONS,
     )
+}
+
+/// Returns the grant that adding a capability needs, unless every container has that.
+pub(super) fn grant_for_capability(name: &str) -> Option<Grant> {
+    let grant = Grant::capability(name);
+    CAPABILITIES
+        .iter()
+        .all(|it| Grant::capability(it) != grant)
+        .then_some(grant)
 }
 
 fn check_kernel_settings(team: &Team, host: &Value) -> Result<(), ApiError> {
@@ -343,6 +351,18 @@ pub(super) fn check_ports(
     field: &str,
     ports: RangeInclusive<u16>,
 ) -> Result<(), ApiError> {
+    match ungranted_port(team, ports) {
+        Some(port) => Err(needs_grant(
+            team,
+            format!("port {port} in {field}"),
+            &Grant::Ports(port, port),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the first system port of the range that the team was not granted.
+pub(super) fn ungranted_port(team: &Team, ports: RangeInclusive<u16>) -> Option<u16> {
     let is_granted = |port: &u16| {
         let mut grants = team.grants.iter();
         grants.any(
@@ -353,14 +373,7 @@ pub(super) fn check_ports(
         .into_iter()
         .flatten()
         .filter(|port| ports.contains(port));
-    match system.find(|port| !is_granted(port)) {
-        Some(port) => Err(needs_grant(
-            team,
-            format!("port {port} in {field}"),
-            &Grant::Ports(port, port),
-        )),
-        None => Ok(()),
-    }
+    system.find(|port| !is_granted(port))
 }
 
 fn add_defaults(team: &Team, host: &mut Value) {

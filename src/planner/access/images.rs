@@ -26,7 +26,7 @@ pub fn may_use_name(cluster: &Cluster, team: &Team, name: &str) -> bool {
         let is_granted = |grant: &Grant| matches!(grant, Grant::Image(root) if below(&repository, root).is_some());
         is_in_namespace(team, &image)
             || team.grants.iter().any(is_granted)
-            || (!is_in_any_namespace(cluster, &image) && cluster.has_pulled(&team.name, &image.looked_up()))
+            || (!is_in_any_namespace(cluster, &image) && has_registry(team, &image) && cluster.has_pulled(&team.name, &image.looked_up()))
     })
 }
 
@@ -95,9 +95,17 @@ pub fn check_registry(team: &Team, host: Option<&str>) -> Result<(), ApiError> {
 pub fn in_allowed_registry(team: &Team, name: &str) -> Result<ImageRef, ApiError> {
     let image =
         ImageRef::parse(name).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-    let is_default = image.familiar_name() != image.repository();
-    check_registry(team, (!is_default).then_some(&image.domain))?;
+    check_registry(team, registry_of(&image))?;
     Ok(image)
+}
+
+/// Returns an image's registry, unless that is the default one.
+pub(super) fn registry_of(image: &ImageRef) -> Option<&str> {
+    (image.familiar_name() == image.repository()).then_some(&image.domain)
+}
+
+fn has_registry(team: &Team, image: &ImageRef) -> bool {
+    check_registry(team, registry_of(image)).is_ok()
 }
 
 /// Fails unless the team may point this tag at an image of its choice, or remove it.

@@ -12,6 +12,7 @@
 //! | [`container`], [`service`], [`objects`] | which bodies a team may send |
 //! | [`images`] | which images a team may use and name |
 //! | [`binds`] | which paths of a host it may mount |
+//! | [`withdrawn`] | which of its objects use a grant that it has lost |
 //! | [`subject`] | which object an audit entry names |
 //! | [`teams`] | which settings a team may have |
 //!
@@ -37,6 +38,7 @@ pub mod teams;
 #[cfg(test)]
 mod tests;
 pub mod visibility;
+pub mod withdrawn;
 
 use std::fmt::Display;
 

@@ -35,8 +35,7 @@ pub fn network(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiEr
     references::check_project_label(view, team, &network)?;
     one_of(team, ("", &network), "Driver", &["bridge", "overlay"])?;
     one_of(team, ("IPAM.", &network["IPAM"]), "Driver", &["default"])?;
-    // A subnet takes over the host's route to those addresses.
-    if items(&network["IPAM"]["Config"]).any(|pool| members(pool).next().is_some()) {
+    if has_subnets(&network) {
         expect_grant(team, "IPAM.Config", &Grant::Subnets)?;
     }
     if let Some((option, _)) =
@@ -45,6 +44,11 @@ pub fn network(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiEr
         return Err(admin_only(team, format!("Options with {option:.80}")));
     }
     Ok(network)
+}
+
+/// Returns true if the body of a network create chooses addresses. They take over the host's route to them.
+pub(super) fn has_subnets(network: &Value) -> bool {
+    items(&network["IPAM"]["Config"]).any(|pool| members(pool).next().is_some())
 }
 
 /// Returns the body of a connect to `network`, or of a disconnect. The caller checks the container.

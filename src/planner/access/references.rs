@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::container::Source;
 use super::schema::{items, members, text};
-use super::{admin_only, expect_grant, names, needs_grant, ownership, refusal};
+use super::{admin_only, expect_grant, names, needs_grant, ownership, refusal, withdrawn};
 use crate::requests::containers::lookup::resolve;
 use crate::view::{View, called};
 
@@ -62,7 +62,14 @@ pub(super) fn check_endpoint(
     let is_own = match ownership::network(view.cluster, team, network) {
         _ if BUILTIN_NETWORKS.contains(&network) => false,
         _ if network == "host" => return Err(admin_only(team, "the network host")),
-        Ok(found) => found.team.as_ref() == Some(&team.name),
+        Ok(found) => {
+            if let Some(grant) = withdrawn::used_by_network(team, found) {
+                let what =
+                    format!("joining the network {network}, which has addresses of its own,");
+                return Err(needs_grant(team, what, &grant));
+            }
+            found.team.as_ref() == Some(&team.name)
+        }
         Err(missing) => {
             return Err(called(view.cluster, network).map_or(missing, |other| {
                 needs_grant(

@@ -68,12 +68,14 @@ pub fn changed(mut team: Team, request: &TeamRequest) -> Result<Team, ApiError> 
             .map_err(|error| bad(error.to_string()))
     };
     for text in &request.remove_grants {
-        if !team.grants.remove(&grant(text)?) {
-            return Err(bad(format!("team {} has no grant {text}", team.name)));
-        }
+        let removed = team.grants.take(&grant(text)?);
+        let missing = || bad(format!("team {} has no grant {text}", team.name));
+        team.withdrawn.insert(removed.ok_or_else(missing)?);
     }
     for text in &request.add_grants {
-        team.grants.insert(grant(text)?);
+        let grant = grant(text)?;
+        team.withdrawn.remove(&grant);
+        team.grants.insert(grant);
     }
     Ok(team)
 }
@@ -120,6 +122,7 @@ pub fn warnings(view: &View<'_>, team: &Team) -> Vec<String> {
     let builds =
         "builds are not inspected, so the grant builds gives access to the hosts and to all images";
     warnings.extend(team.has(&Grant::Builds).then(|| builds.to_owned()));
+    warnings.extend(super::binds::link_warnings(team));
     warnings
 }
 

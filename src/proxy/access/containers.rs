@@ -11,14 +11,15 @@ use flotilla_planner::access::images::check_own_tag;
 use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::access::roles::Permission;
 use flotilla_planner::access::teams::has_safe_copy;
+use flotilla_planner::access::withdrawn::shared_with;
 use flotilla_planner::access::{check_name, check_references, objects, refusal};
 use flotilla_transport::empty;
 use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
-use super::images;
 use super::request::{judge_body, set_body, set_query};
+use super::{images, withdrawn};
 use crate::Proxy;
 use crate::docker::exec;
 use crate::docker::images::joined;
@@ -45,7 +46,9 @@ pub(super) async fn create(
         .manager
         .view(|view| check_references(view, team, &mut body, source))?;
     images::expect_usable(proxy, team, body["Image"].as_str().unwrap_or_default()).await?;
-    set_body(exchange, body.to_string());
+    let body = body.to_string();
+    withdrawn::check(proxy, team, shared_with(body.as_bytes())).await?;
+    set_body(exchange, body);
     Ok(())
 }
 
@@ -56,6 +59,9 @@ pub(super) async fn existing(
     exchange: &mut Exchange,
 ) -> Result<(), ApiError> {
     exchange.route.name = own_id(proxy, team, &exchange.route.name).await?;
+    if withdrawn::gives_access(exchange.route.operation) {
+        withdrawn::check_one(proxy, team, exchange.name()).await?;
+    }
     let found = proxy.container(exchange.name());
     let is_superseded = found.is_ok_and(|(_, it)| it.superseded.is_some());
     match exchange.route.operation {
@@ -89,6 +95,7 @@ pub(super) async fn commit(
 ) -> Result<(), ApiError> {
     let mut query = exchange.query()?;
     let id = own_id(proxy, team, query.text("container")).await?;
+    withdrawn::check_one(proxy, team, &id).await?;
     query.set("container", &id);
     let name = joined(query.text("repo"), query.text("tag"));
     proxy
@@ -127,9 +134,9 @@ pub(super) async fn check_exec(proxy: &Proxy, team: &Team, id: &str) -> Result<(
         .and_then(|it| it.text_of("ContainerID").parse().ok());
     let container = container.and_then(|id| proxy.fleet.inventory.get(&id));
     let cluster = proxy.manager.cluster();
-    match container.is_some_and(|it| team_of(&cluster, &it) == Some(&team.name)) {
-        true => Ok(()),
-        false => Err(ApiError::not_found(format!("No such exec instance: {id}"))),
+    match container.filter(|it| team_of(&cluster, it) == Some(&team.name)) {
+        Some(container) => withdrawn::check(proxy, team, vec![container.id]).await,
+        None => Err(ApiError::not_found(format!("No such exec instance: {id}"))),
     }
 }
 
@@ -146,7 +153,8 @@ pub(crate) async fn check_hijack(
         Some(team) if route.operation == Operation::ExecStart => check_exec(proxy, &team, id).await,
         Some(team) => {
             let missing = |_| ApiError::not_found(format!("No such container: {}", route.name));
-            own_id(proxy, &team, id).await.map(drop).map_err(missing)
+            let id = own_id(proxy, &team, id).await.map_err(missing)?;
+            withdrawn::check_one(proxy, &team, &id).await
         }
     }
 }

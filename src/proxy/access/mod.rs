@@ -5,6 +5,7 @@
 //! | `action.rs` | checks a request's permission, and starts its audit entry |
 //! | `containers.rs`, `images.rs`, `objects.rs`, `swarm.rs` | confine a team's request to its objects |
 //! | `events.rs` | filters event streams |
+//! | `withdrawn.rs` | keeps a team out of containers that use a grant which it has lost |
 //! | `request.rs` | rewrites a request |
 //!
 //! **Invariant**: a handler gets the references that were checked as IDs, and the body that was checked.
@@ -18,6 +19,7 @@ mod request;
 mod swarm;
 #[cfg(test)]
 mod tests;
+pub(crate) mod withdrawn;
 
 use std::sync::Arc;
 

@@ -9,6 +9,7 @@ use http::StatusCode;
 
 use super::containers::own_id;
 use super::request::{judge_body, set_body};
+use super::withdrawn;
 use crate::Proxy;
 use crate::docker::volumes::no_such_volume;
 use crate::forward::exchange::Exchange;
@@ -51,9 +52,12 @@ pub(super) async fn network(
             let mut body = proxy
                 .manager
                 .view(|view| objects::member(view, team, &id, &body))?;
-            body["Container"] = own_id(proxy, team, body["Container"].as_str().unwrap_or_default())
-                .await?
-                .into();
+            let container =
+                own_id(proxy, team, body["Container"].as_str().unwrap_or_default()).await?;
+            if withdrawn::gives_access(operation) {
+                withdrawn::check_one(proxy, team, &container).await?;
+            }
+            body["Container"] = container.into();
             set_body(exchange, body.to_string());
         }
         _ => {}

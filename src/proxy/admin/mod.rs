@@ -216,7 +216,7 @@ async fn perform(
         Operation::Revoke(client) => {
             certificates::revoke(proxy, &client, !query.bool("keep-issued"), caller).await
         }
-        Operation::Teams => teams::list(proxy, &caller),
+        Operation::Teams => teams::list(proxy, &caller).await,
         Operation::CreateTeam => teams::create(proxy, requests::read_json(body)?, caller).await,
         Operation::UpdateTeam(team) => {
             teams::update(proxy, &team, requests::read_json(body)?, caller).await

@@ -4,23 +4,19 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, TeamRequest};
 use flotilla_model::{BadTeamName, Caller, ClientRole, Team, TeamName};
 use flotilla_planner::access::teams;
-use flotilla_planner::view::View;
-use flotilla_state::TeamStep;
+use flotilla_state::{OWNERS, TeamStep};
 use http::StatusCode;
 
 use crate::Proxy;
+use crate::access::withdrawn;
 use crate::forward::reply::{self, Outcome, from_manager};
 
-pub(super) fn list(proxy: &Proxy, caller: &Caller) -> Outcome {
-    reply::ok_json(&proxy.manager.view(|view| {
-        let visible = view
-            .cluster
-            .teams()
-            .filter(|team| caller.sees(Some(&team.name)));
-        visible
-            .map(|team| describe(view, team, caller))
-            .collect::<Vec<_>>()
-    }))
+pub(super) async fn list(proxy: &Proxy, caller: &Caller) -> Outcome {
+    let (cluster, mut teams) = (proxy.manager.cluster(), Vec::new());
+    for team in cluster.teams().filter(|team| caller.sees(Some(&team.name))) {
+        teams.push(describe(proxy, team, caller).await);
+    }
+    reply::ok_json(&teams)
 }
 
 pub(super) async fn create(proxy: &Proxy, request: TeamRequest, caller: Caller) -> Outcome {
@@ -56,7 +52,11 @@ pub(super) async fn update(
     if !request.name.is_empty() && name_of(&request.name)? != before.name {
         return Err(ApiError::bad_parameter("a team cannot be renamed"));
     }
-    let after = teams::changed(before.clone(), &request)?;
+    let mut after = teams::changed(before.clone(), &request)?;
+    // A grant must be withdrawn even while an older manager, which would not keep this list, is in the cluster.
+    if proxy.manager.cluster().feature_level() < OWNERS {
+        after.withdrawn.clear();
+    }
     set(proxy, Some(before), after, caller).await
 }
 
@@ -110,15 +110,18 @@ async fn set(proxy: &Proxy, before: Option<Team>, after: Team, caller: Caller) -
         .step_team(step, caller.clone())
         .await
         .map_err(from_manager)?;
-    reply::ok_json(&proxy.manager.view(|view| describe(view, &after, &caller)))
+    reply::ok_json(&describe(proxy, &after, &caller).await)
 }
 
-fn describe(view: &View<'_>, team: &Team, caller: &Caller) -> admin_api::Team {
-    let warnings = caller.role.is_admin().then(|| teams::warnings(view, team));
-    admin_api::Team {
-        warnings: warnings.unwrap_or_default(),
-        ..teams::describe(view, team)
+async fn describe(proxy: &Proxy, team: &Team, caller: &Caller) -> admin_api::Team {
+    let mut described = proxy.manager.view(|view| teams::describe(view, team));
+    if caller.role.is_admin() {
+        described.warnings = proxy.manager.view(|view| teams::warnings(view, team));
+        described
+            .warnings
+            .extend(withdrawn::warnings(proxy, team).await);
     }
+    described
 }
 
 fn name_of(text: &str) -> Result<TeamName, ApiError> {

@@ -1,0 +1,170 @@
+//! Finds the grants that a team's existing objects use, and that the team does not have any longer.
+//!
+//! Such an object keeps running. But the team can only look at it, stop it and remove it.
+
+use std::collections::BTreeSet;
+
+use api_compat::ApiVersion;
+use api_compat::images::reference::ImageRef;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use flotilla_model::files::Bind;
+use flotilla_model::{ContainerId, Grant, Network, Placement, Service, Team};
+use flotilla_state::Cluster;
+use serde_json::Value;
+
+use super::container::{grant_for_capability, ungranted_port};
+use super::schema::{items, members, text};
+use super::{binds, images, names, objects, ownership, refusal, service};
+use crate::scheduler::is_engine_socket;
+use crate::view::View;
+
+/// Returns the grants that a container lacks. `spec` is its create spec.
+pub fn used_by_container(
+    view: &View<'_>,
+    team: &Team,
+    placement: &Placement,
+    spec: &[u8],
+) -> BTreeSet<Grant> {
+    let body: Value = serde_json::from_slice(spec).unwrap_or_default();
+    let host = &body["HostConfig"];
+    let mut used = BTreeSet::new();
+    used.extend(items(&host["CapAdd"]).filter_map(|name| grant_for_capability(text(name))));
+    // An engine gives it to every container that does not drop it, such as one that an admin has handed over.
+    let raw = Grant::capability("NET_RAW");
+    let drops_raw = items(&host["CapDrop"]).any(|name| name == "NET_RAW");
+    used.extend(team.withdrawn.get(&raw).filter(|_| !drops_raw).cloned());
+    let mut labels = members(&body["Labels"]);
+    used.extend(
+        labels
+            .any(|(name, _)| names::is_traefik_label(name))
+            .then_some(Grant::Traefik),
+    );
+    let numbers = placement
+        .ports
+        .iter()
+        .flat_map(|it| [it.port.number].into_iter().chain(it.substitutes));
+    let ports = numbers.filter_map(|number| ungranted_port(team, number..=number));
+    used.extend(ports.map(|port| Grant::Ports(port, port)));
+    for network in placement
+        .networks
+        .iter()
+        .filter_map(|id| view.cluster.network(*id))
+    {
+        used.extend(used_by_network(team, network));
+        used.extend(
+            (!ownership::may_join(team, network)).then(|| Grant::Network(network.name.clone())),
+        );
+    }
+    let mut mounted = Json::parse(spec).map(Bind::all).unwrap_or_default();
+    if items(&host["VolumesFrom"]).next().is_some() {
+        mounted.extend(inherited_binds(view, team, placement));
+    }
+    mounted.retain(|it| {
+        !is_engine_socket(&it.source) && !binds::is_granted(team, &it.source, it.is_read_only)
+    });
+    used.extend(mounted.into_iter().map(binds::grant_for));
+    used.extend(used_by_image(view.cluster, team, text(&body["Image"])));
+    used.retain(|grant| !team.has(grant));
+    used
+}
+
+/// Returns the containers whose namespaces or mounts a create body shares. The policy has replaced their names by IDs.
+pub fn shared_with(body: &[u8]) -> Vec<ContainerId> {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let host = &body["HostConfig"];
+    let modes = ["NetworkMode", "PidMode", "IpcMode"]
+        .map(|field| text(&host[field]).strip_prefix("container:"));
+    let sources = items(&host["VolumesFrom"]).map(|entry| text(entry).split(':').next());
+    modes
+        .into_iter()
+        .chain(sources)
+        .filter_map(|id| id?.parse().ok())
+        .collect()
+}
+
+/// Returns the grant that a network of the team lacks.
+pub fn used_by_network(team: &Team, network: &Network) -> Option<Grant> {
+    let has_subnets =
+        || serde_json::from_str(&network.spec).is_ok_and(|spec| objects::has_subnets(&spec));
+    (network.team.as_ref() == Some(&team.name) && !team.has(&Grant::Subnets) && has_subnets())
+        .then_some(Grant::Subnets)
+}
+
+/// Returns the withdrawn grants without which a service's spec is refused.
+pub fn used_by_service(view: &View<'_>, team: &Team, service: &Service) -> BTreeSet<Grant> {
+    let is_allowed = |team: &Team| service::judge(view, team, &service.spec.text).is_ok();
+    let mut used = BTreeSet::new();
+    // Withdrawing them one by one leaves a set that suffices, also if several allow the same.
+    let mut former = with_withdrawn(team);
+    if is_allowed(&former) {
+        for grant in &team.withdrawn {
+            former.grants.remove(grant);
+            if !is_allowed(&former) {
+                former.grants.insert(grant.clone());
+                used.insert(grant.clone());
+            }
+        }
+    }
+    let spec = service.spec.read().ok();
+    used.extend(
+        spec.and_then(|spec| used_by_image(view.cluster, team, &spec.task.container.image)),
+    );
+    used
+}
+
+/// Returns the refusal of a request that would reach into a container.
+pub fn refuse(team: &Team, container: &str, grant: &Grant) -> ApiError {
+    let remedy = format!(
+        "it uses the grant {grant}, which the team does not have. Recreate it without that, or have an admin run \
+         `flotilla team update {} --allow {grant}`",
+        team.name
+    );
+    refusal(team, format!("using container {container}"), remedy)
+}
+
+/// A team may also lose an image because the cluster forgets old pulls, so only withdrawn grants count.
+fn used_by_image(cluster: &Cluster, team: &Team, name: &str) -> Option<Grant> {
+    if images::may_use_name(cluster, team, name) {
+        return None;
+    }
+    let image = ImageRef::parse(name).ok()?;
+    let registry = images::registry_of(&image);
+    let allowed_it = |grant: &&Grant| match grant {
+        Grant::Registry(host) => registry.is_some_and(|own| own.eq_ignore_ascii_case(host)),
+        _ => {
+            let mut former = team.clone();
+            former.grants.insert(Grant::clone(grant));
+            images::may_use_name(cluster, &former, name)
+        }
+    };
+    team.withdrawn.iter().find(allowed_it).cloned()
+}
+
+/// Returns the binds that a container has from others, which may be gone. The engine also lists paths that the cluster
+/// has mounted, so only those count that a withdrawn grant allowed.
+fn inherited_binds(view: &View<'_>, team: &Team, placement: &Placement) -> Vec<Bind> {
+    let mut item = Vec::new();
+    if let Some(container) = placement.container.and_then(|id| view.inventory.get(&id)) {
+        container.render(&mut item, ApiVersion::MAX, "", "");
+    }
+    let item: Value = serde_json::from_slice(&item).unwrap_or_default();
+    let mounts = items(&item["Mounts"]).filter(|mount| mount["Type"] == "bind").map(|mount| {
+        let (source, target) = (&mount["Source"], &mount["Destination"]);
+        serde_json::json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": mount["RW"] == false})
+    });
+    let body =
+        serde_json::json!({"HostConfig": {"Mounts": mounts.collect::<Vec<_>>()}}).to_string();
+    let mut all = Json::parse(body.as_bytes())
+        .map(Bind::all)
+        .unwrap_or_default();
+    let former = with_withdrawn(team);
+    all.retain(|bind| binds::is_granted(&former, &bind.source, bind.is_read_only));
+    all
+}
+
+fn with_withdrawn(team: &Team) -> Team {
+    let mut former = team.clone();
+    former.grants.extend(team.withdrawn.iter().cloned());
+    former
+}
