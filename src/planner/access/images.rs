@@ -163,6 +163,6 @@ fn is_in_any_namespace(cluster: &Cluster, image: &ImageRef) -> bool {
     cluster.teams().any(|team| is_in_namespace(team, image))
 }
 
-fn is_in_namespace(team: &Team, image: &ImageRef) -> bool {
+pub(super) fn is_in_namespace(team: &Team, image: &ImageRef) -> bool {
     below(&image.familiar_name(), team.name.as_str()).is_some_and(|rest| !rest.is_empty())
 }

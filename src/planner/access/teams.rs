@@ -1,11 +1,15 @@
 //! Validates the settings of a team, and describes it.
 
+use std::collections::BTreeSet;
+
 use api_compat::extensions::constraint::Constraint;
+use api_compat::images::reference::ImageRef;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, TeamRequest};
 use flotilla_model::inventory::Facts;
 use flotilla_model::{Endpoint, Grant, Team};
 
+use super::images::is_in_namespace;
 use crate::view::View;
 
 /// The smallest limits that an engine accepts.
@@ -78,6 +82,38 @@ pub fn changed(mut team: Team, request: &TeamRequest) -> Result<Team, ApiError> 
         team.grants.insert(grant);
     }
     Ok(team)
+}
+
+/// Fails if a new team would get existing images, because their names begin with its own, unless it is granted them.
+pub fn check_new(view: &View<'_>, team: &Team) -> Result<(), ApiError> {
+    let grant = Grant::Image(team.name.to_string());
+    if team.has(&grant) {
+        return Ok(());
+    }
+    let images = view.inventory.nodes().flat_map(|node| node.images.all());
+    let names = images.flat_map(|image| image.tags.iter().chain(&image.digests));
+    let specs = view
+        .cluster
+        .services()
+        .filter_map(|service| service.spec.read().ok());
+    let names = names
+        .map(ToString::to_string)
+        .chain(specs.map(|spec| spec.task.container.image));
+    let parsed = names.filter_map(|name| ImageRef::parse(&name).ok());
+    let taken = parsed.filter(|image| is_in_namespace(team, image));
+    let taken: BTreeSet<_> = taken.map(|image| image.familiar_name()).collect();
+    let Some(first) = taken.first() else {
+        return Ok(());
+    };
+    let more = match taken.len() - 1 {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Err(ApiError::conflict(format!(
+        "team {0} could read and replace all images named {0}/…, and the cluster has {first}{more}: choose another name, \
+         or hand them over with --allow {grant}",
+        team.name
+    )))
 }
 
 /// Returns a team for the admin API, without warnings.

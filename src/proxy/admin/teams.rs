@@ -33,13 +33,10 @@ pub(super) async fn create(proxy: &Proxy, request: TeamRequest, caller: Caller) 
             "a node has the name {name}: choose another for the team"
         )));
     }
-    set(
-        proxy,
-        None,
-        teams::changed(Team::new(name), &request)?,
-        caller,
-    )
-    .await
+    let team = teams::changed(Team::new(name), &request)?;
+    proxy.fleet.until_listed().await;
+    proxy.manager.view(|view| teams::check_new(view, &team))?;
+    set(proxy, None, team, caller).await
 }
 
 pub(super) async fn update(
