@@ -283,6 +283,13 @@ impl Protector {
         self.core
             .view(|view| again.target(view))
             .map_err(Error::Conflict)?;
+        let owner = self
+            .core
+            .view(|view| request.owner(view, target, snapshot.time_millis, &labels));
+        let on_behalf = Caller {
+            team: owner.map_err(Error::Conflict)?,
+            ..caller.clone()
+        };
         let spec = self
             .core
             .view(|view| request.spec(view, &target.name, labels));
@@ -306,7 +313,7 @@ impl Protector {
             .reread(ListKind::Volumes)
             .await;
         self.volumes
-            .add_volume(spec, Some(target.node), caller)
+            .add_volume(spec, Some(target.node), &on_behalf)
             .await?;
         match snapshot.warnings.first() {
             Some(why) => Err(Error::Conflict(format!(

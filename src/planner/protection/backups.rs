@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::extensions::labels;
 use api_compat::volumes::create::check_local_name;
 use api_compat::volumes::protection::{BackupSchedule, Options};
-use flotilla_model::{Findings, NodeId, Realm, Volume, VolumeSpec};
+use flotilla_model::{Findings, NodeId, Realm, TeamName, Volume, VolumeSpec};
 use flotilla_state::protection;
 use flotilla_switch_protocol::agent::{Kind, Secret};
 use flotilla_switch_protocol::keeper::{
@@ -91,6 +91,13 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
         );
         labels.extend(volume.protection.labels.clone());
         labels.extend(volume.protection.overrides.clone());
+        labels.remove(labels::TEAM);
+        labels.extend(
+            volume
+                .team
+                .clone()
+                .map(|team| (labels::TEAM.to_owned(), team.into())),
+        );
         let source = Source {
             consistency: options
                 .hook
@@ -330,6 +337,38 @@ impl Restore {
         })
     }
 
+    /// Returns the owner of the restored volume: that of the snapshot. Fails if the data would go to another team without
+    /// the request naming that team's volume.
+    pub fn owner(
+        &self,
+        view: &View<'_>,
+        target: &Target,
+        snapshot_millis: i64,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Option<TeamName>, String> {
+        let source = view.cluster.volume(Realm::DEFAULT, &self.volume);
+        let recorded = || {
+            let team = labels.get(labels::TEAM)?.parse().ok()?;
+            view.cluster.team(&team).is_ok().then_some(team)
+        };
+        // The volume may have another owner by now, or the name another volume.
+        let owner = match source.filter(|it| it.created.as_millisecond() <= snapshot_millis) {
+            Some(source) => source.team.clone(),
+            None => recorded(),
+        };
+        let Some(existing) = view.cluster.volume(Realm::DEFAULT, &target.name) else {
+            return Ok(owner);
+        };
+        let is_deliberate = target.overwrite && target.name != self.volume;
+        match &existing.team {
+            Some(team) if existing.team != owner && !is_deliberate => Err(format!(
+                "volume {} belongs to team {team}, and the snapshot does not: restore it --to another name",
+                target.name
+            )),
+            team => Ok(team.clone()),
+        }
+    }
+
     /// Returns the spec of the target. Under another name, it belongs to no project and has no backups of its own.
     pub fn spec(
         &self,
@@ -342,6 +381,7 @@ impl Restore {
         }
         let is_own =
             |label: &str| label.starts_with("com.docker.") || label.starts_with(labels::PREFIX);
+        labels.remove(labels::TEAM);
         labels.retain(|label, _| name == self.volume || !is_own(label));
         VolumeSpec {
             labels: Some(labels),
