@@ -3,8 +3,8 @@
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use flotilla_cli::{
     Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, ImportSwarm,
-    Manager, Network, Node, Plan, Rebalance, Recover, Restore, RotateKeys, Settings, StoredFiles,
-    Team, User, Volume,
+    Manager, Network, Node, Owner, Plan, Rebalance, Recover, Restore, RotateKeys, Settings,
+    StoredFiles, Team, User, Volume,
 };
 use flotilla_model::admin_api::Build;
 
@@ -72,6 +72,8 @@ pub(crate) enum Command {
     ClientCert(ClientCert),
     /// Manage teams, their quotas and their grants
     Team(Team),
+    /// Give objects to a team, or take them back
+    Owner(Owner),
     /// Give roles to the Unix accounts that connect over ssh
     User(User),
     /// Show who changed what, and what was refused

@@ -66,6 +66,7 @@ fn run(command: Command, build: Build) -> anyhow::Result<()> {
         Command::ImportSwarm(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::ClientCert(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Team(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Owner(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::User(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::RotateKeys(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Audit(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),

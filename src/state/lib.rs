@@ -9,6 +9,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod apply;
+mod assignment;
 mod at_rest;
 mod audit;
 mod audit_marks;

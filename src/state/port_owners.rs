@@ -13,7 +13,7 @@ use flotilla_model::{
 use imbl::OrdMap;
 
 use crate::index::{decrement, published};
-use crate::{Change, Cluster, OWNERS, Refusal, task_ports};
+use crate::{Change, Cluster, OWNERS, Object, Refusal, task_ports};
 
 /// The number of containers and services that make each claim.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -102,7 +102,8 @@ impl Cluster {
         let others = others.filter(|other| !(other.is_routed && claim.is_routed));
         let of_tasks = task_ports::owner(self, number).filter(|it| it.protocol == protocol);
         let of_tasks = of_tasks.and_then(|it| self.service(it.service));
-        let is_health_port = protocol == Protocol::Tcp && number == self.policy().ingress_health_port;
+        let is_health_port =
+            protocol == Protocol::Tcp && number == self.policy().ingress_health_port;
         let of_cluster = (is_health_port || self.is_listener(protocol, number)).then_some(None);
         let mut owners = others
             .map(|other| other.team.as_ref())
@@ -118,6 +119,19 @@ impl Cluster {
             }),
         }
     }
+}
+
+/// Returns a port of a container or service that another owner has too.
+pub(super) fn shared_port(cluster: &Cluster, object: &Object) -> Option<u16> {
+    let claims: Vec<_> = match object {
+        Object::Container(request) => claims_of_placement(cluster.placement(*request)?).collect(),
+        Object::Service(id) => claims_of_service(cluster.service(*id)?).collect(),
+        Object::Network(_) | Object::Volume(_) | Object::File(_) => return None,
+    };
+    let shared = claims
+        .iter()
+        .find(|claim| cluster.check_exclusive(claim).is_err());
+    shared.map(|claim| claim.number)
 }
 
 pub(super) fn set_listeners(

@@ -4,7 +4,8 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::GenericShortfall;
 use flotilla_model::{
     Availability, ClusterId, ContainerId, Digest, FileId, ManagerId, NameKind, NetworkId, NodeId,
-    NodeName, NodeStatus, Protocol, PublishedPort, RequestId, Serial, ServiceId, Shortfall, TeamName,
+    NodeName, NodeStatus, Protocol, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
+    TeamName,
 };
 use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
@@ -149,6 +150,22 @@ pub enum Refusal {
         team: TeamName,
         /// The kind and name of the object.
         object: String,
+    },
+    /// An object cannot get another owner.
+    #[error("{object} cannot get another owner: {why}")]
+    NotAssignable {
+        /// The kind and name of the object.
+        object: String,
+        /// The reason, and what helps.
+        why: String,
+    },
+    /// A team's object would use an object of another owner.
+    #[error("{user} uses {used}, so they need the same owner: name both")]
+    Inseparable {
+        /// The kind and name of the container or service.
+        user: String,
+        /// The kind and name of what it uses.
+        used: String,
     },
     /// A port has another owner.
     #[error(

@@ -1,10 +1,10 @@
 //! Teams, their quotas, and the images that they have pulled.
 //!
-//! An object gets its team when it is created, and keeps it.
+//! An object gets its team when it is created, and keeps it until an admin [assigns](Cluster::with_owner) another.
 //!
 //! **Invariant**: no command reserves more for a team than its quota, or gives it another owner's volume or network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::resources::Kind;
@@ -12,7 +12,7 @@ use flotilla_model::{Grant, Realm, Resources, Shortfall, Team, TeamName};
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::{Change, Cluster, Refusal, Reservation, certificates};
+use crate::{Change, Cluster, Object, Refusal, Reservation, certificates};
 
 /// The number of image references that are remembered for a team. A forgotten one has to be pulled again.
 const MAX_IMAGES: usize = 1000;
@@ -32,6 +32,8 @@ pub enum TeamStep {
     Remove(TeamName),
     /// Records that a registry has let a team read this image reference.
     Pulled(TeamName, String),
+    /// Gives objects to a team, or to none.
+    Assign(Option<TeamName>, BTreeSet<Object>),
 }
 
 impl TeamStep {
@@ -39,6 +41,7 @@ impl TeamStep {
     pub(super) fn needs_owners(&self) -> bool {
         match self {
             Self::Set { after, .. } => !after.withdrawn.is_empty(),
+            Self::Assign(..) => true,
             Self::Remove(_) | Self::Pulled(..) => false,
         }
     }
@@ -111,6 +114,9 @@ pub(super) fn step(cluster: &mut Cluster, step: TeamStep) -> Result<Change, Refu
         TeamStep::Set { before, after } => set(cluster, before.as_deref(), *after),
         TeamStep::Remove(team) => remove(cluster, &team),
         TeamStep::Pulled(team, reference) => record_pull(cluster, team, reference),
+        TeamStep::Assign(team, objects) => cluster
+            .with_owner(team.as_ref(), &objects)
+            .map(|next| *cluster = next),
     }
     .map(|()| Change::Team)
 }

@@ -18,6 +18,7 @@ mod networks;
 mod nodes;
 #[cfg(test)]
 mod openapi;
+mod owners;
 mod plans;
 mod protection;
 mod rebalancing;
@@ -48,6 +49,7 @@ pub use nodes::{
     AddNode, Description, Engine, Generic, Kind, Node, Platform, Resources, SetEndpoint, Spec,
     State, Status, Superseded, UpdateNode,
 };
+pub use owners::{Assignment, OWNERS, OwnerRequest};
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
 pub use protection::{
     BackedUpVolume, BackupRequest, OpenedRepository, PromoteOptions, PromoteRequest, Promotion,

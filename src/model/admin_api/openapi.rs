@@ -42,6 +42,7 @@ fn document() -> Value {
     rotation(&mut api);
     access(&mut api);
     teams(&mut api);
+    owners(&mut api);
     users(&mut api);
     audit(&mut api);
     monitoring(&mut api);
@@ -442,6 +443,16 @@ fn teams(api: &mut Api) {
         .path("team", "The team's name.")
         .no_content("Removed. Its certificates are revoked.")
         .error(409, "The team owns objects.");
+}
+
+fn owners(api: &mut Api) {
+    api.operation("post", OWNERS, "setOwner", "Give objects another owner")
+        .body::<OwnerRequest>()
+        .json::<Assignment>(200, "The objects.")
+        .error(
+            409,
+            "An object uses one that would have another owner, or must be recreated.",
+        );
 }
 
 fn users(api: &mut Api) {

@@ -7,6 +7,7 @@
 //! | [`redaction`] | what is hidden from a response |
 //! | [`operator`] | which changes count as scaling and restarting |
 //! | [`ownership`] | which objects a team owns |
+//! | [`assignment`] | which objects a team may be given |
 //! | [`visibility`] | which items of lists and which events it sees |
 //! | [`parameters`] | which query parameters reach an engine |
 //! | [`container`], [`service`], [`objects`] | which bodies a team may send |
@@ -19,6 +20,7 @@
 //! **Invariant**: whatever is not listed as allowed is refused.
 
 pub mod accounts;
+pub mod assignment;
 pub mod binds;
 pub mod container;
 pub mod images;

@@ -8,8 +8,11 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Grant, Network, PublishedPort, Realm, Service, ServiceFile, Team, TeamName};
-use flotilla_state::{Cluster, Refusal};
+use flotilla_model::{
+    Grant, Network, NodeId, PublishedPort, Realm, Service, ServiceFile, Team, TeamName, Volume,
+};
+use flotilla_state::stray_volumes::volume_watch;
+use flotilla_state::{Cluster, Object, Refusal};
 
 use super::{check_name, refusal};
 use crate::view::{View, called, volumes};
@@ -93,13 +96,45 @@ pub fn file<'a>(
 /// Returns true if a volume is the team's. An anonymous one is for as long as one of its containers mounts it.
 pub fn owns_volume(view: &View<'_>, team: &TeamName, name: &str) -> bool {
     let record = view.cluster.volume(Realm::DEFAULT, name);
-    if let Some(owner) = record.and_then(|volume| volume.team.as_ref()) {
-        return owner == team;
+    if let Some(record) = record.filter(|volume| volume.team.is_some()) {
+        return record.team.as_ref() == Some(team) && unrecorded_holders(view, record).is_empty();
     }
     volumes::is_anonymous(name) && {
         let nodes = view.inventory.nodes().filter(|node| node.volumes.has(name));
         let mut users = nodes.flat_map(|node| view.inventory.mounting(&node.info.id, name));
         users.any(|container| team_of(view.cluster, &container) == Some(team))
+    }
+}
+
+/// Returns the nodes with a volume of this name that the cluster did not create for it, and would take for it. Such a volume
+/// has appeared after the name was taken, for example on a new node.
+pub(super) fn unrecorded_holders(view: &View<'_>, record: &Volume) -> Vec<NodeId> {
+    if record.location.bound().is_some() || record.protection.hold.is_some() {
+        return Vec::new();
+    }
+    let name = &record.spec.name;
+    // An abandoned create may have left a volume on a node that is being watched.
+    let is_known = |node: &NodeId| {
+        record.location.nodes().any(|at| at == *node)
+            || volume_watch(view.cluster, *node, name).is_some()
+    };
+    let holders = volumes::volume_holders(view, name).into_iter();
+    holders
+        .map(|node| node.info.id)
+        .filter(|node| !is_known(node))
+        .collect()
+}
+
+/// Fails if a team has the name of a volume, and a node has other data under that name. Using the volume would give
+/// that data to the team.
+pub fn check_uncontested(view: &View<'_>, name: &str) -> Result<(), String> {
+    let record = view.cluster.volume(Realm::DEFAULT, name);
+    match record.filter(|it| it.team.is_some() && !unrecorded_holders(view, it).is_empty()) {
+        Some(_) => Err(format!(
+            "a team has created volume {name}, and a node has another volume of that name: an admin must decide whose \
+             data that is, with `flotilla owner set TEAM volume/{name}` or `flotilla owner unset volume/{name}`"
+        )),
+        None => Ok(()),
     }
 }
 
@@ -109,6 +144,9 @@ pub fn check_volume(view: &View<'_>, team: &Team, name: &str) -> Result<(), ApiE
         return Ok(());
     }
     check_name(team, name)?;
+    if view.cluster.owner_of(&Object::Volume(name.to_owned())) == Some(&team.name) {
+        check_uncontested(view, name).map_err(ApiError::conflict)?;
+    }
     let exists = view.cluster.volume(Realm::DEFAULT, name).is_some()
         || view.inventory.nodes().any(|node| node.volumes.has(name));
     match exists {

@@ -22,6 +22,7 @@ use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Publisher, Random, port_claims, waiting};
 use super::{CreateInput, Pin, Refusal, Request, Survival};
+use crate::access::ownership::check_uncontested;
 use crate::scheduler::ports::{host, ingress};
 use crate::scheduler::{self, affinities, pins};
 use crate::view::{Image, Joins, View};
@@ -263,6 +264,9 @@ impl Scheduler {
         joins: &Joins,
         random: &Random<'_>,
     ) -> Result<Request, Unplaceable> {
+        for volume in &input.wanted.volumes {
+            check_uncontested(view, &volume.name).map_err(Unplaceable::Conflict)?;
+        }
         let strategy = input.strategy.unwrap_or(view.policy().strategy);
         let replaced = view.replaced(input);
         let affinities = &input.policies.affinities;

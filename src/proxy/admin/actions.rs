@@ -82,6 +82,7 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
             .detailing(TEAM_FIELDS),
         O::UpdateTeam(team) => change("team.update", team).detailing(TEAM_FIELDS),
         O::RemoveTeam(team) => change("team.remove", team),
+        O::SetOwner => change("owner.set", none).detailing(&["Team", "Objects"]),
         O::Users => Action::read("user.list", Administer, none),
         O::SetUser => change("user.add", none)
             .naming("Name")

@@ -16,6 +16,7 @@ pub(crate) mod metrics;
 mod monitoring;
 mod move_status;
 mod networks;
+mod owners;
 mod protection;
 mod render;
 mod requests;
@@ -222,6 +223,9 @@ async fn perform(
             teams::update(proxy, &team, requests::read_json(body)?, caller).await
         }
         Operation::RemoveTeam(team) => teams::remove(proxy, &team, caller).await,
+        Operation::SetOwner => {
+            Box::pin(owners::set(proxy, requests::read_json(body)?, caller)).await
+        }
         Operation::Users => users::list(proxy),
         Operation::SetUser => users::set(proxy, requests::read_json(body)?, caller).await,
         Operation::RemoveUser(user) => users::remove(proxy, &user, caller).await,

@@ -48,6 +48,7 @@ pub(super) enum Operation {
     CreateTeam,
     UpdateTeam(String),
     RemoveTeam(String),
+    SetOwner,
     Users,
     SetUser,
     RemoveUser(String),
@@ -95,6 +96,7 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
     }
     match (method.as_str(), path) {
         ("POST", admin_api::ROTATE_KEYS) => return Some(Operation::RotateKeys),
+        ("POST", admin_api::OWNERS) => return Some(Operation::SetOwner),
         ("GET", admin_api::AUDIT) => return Some(Operation::Audit),
         ("GET", admin_api::ALERTS) => return Some(Operation::Alerts),
         ("GET", admin_api::DISKS) => return Some(Operation::Disks),

@@ -1,0 +1,137 @@
+//! Gives objects another owner.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::protocol::error::ApiError;
+use flotilla_model::admin_api::{Assignment, OwnerRequest};
+use flotilla_model::{Caller, Team};
+use flotilla_planner::access::assignment;
+use flotilla_planner::view::View;
+use flotilla_state::{Cluster, Object, TeamStep};
+
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) -> Outcome {
+    let team = request
+        .team
+        .as_deref()
+        .map(|team| super::teams::find(proxy, team));
+    let team = team.transpose()?;
+    if request.objects.is_empty() {
+        return Err(ApiError::bad_parameter(
+            "name at least one object, as in volume/data",
+        ));
+    }
+    proxy.fleet.until_listed().await;
+    let mut objects = BTreeSet::new();
+    for text in &request.objects {
+        objects.extend(proxy.manager.view(|view| assignment::find(view, text))?);
+    }
+    let mut warnings = Vec::new();
+    if let Some(team) = &team {
+        record_volumes(proxy, &objects, &caller).await?;
+        let cluster = proxy.manager.cluster();
+        let next = cluster.with_owner(Some(&team.name), &objects);
+        let next = Arc::new(
+            next.map_err(|refusal| from_manager(flotilla_control::Error::Refused(refusal)))?,
+        );
+        for object in cluster.with_tasks(&objects) {
+            if cluster.owner_of(&object) != Some(&team.name) {
+                warnings.extend(check(proxy, &next, team, &object).await?);
+            }
+        }
+    }
+    let step = TeamStep::Assign(team.map(|team| team.name), objects.clone());
+    let core = &proxy.manager.core;
+    core.step_team(step, caller).await.map_err(from_manager)?;
+    let cluster = proxy.manager.cluster();
+    let described: BTreeSet<_> = objects
+        .iter()
+        .filter_map(|it| cluster.describe(it))
+        .collect();
+    let objects = described.into_iter().collect();
+    reply::ok_json(&Assignment { objects, warnings })
+}
+
+/// Records the volumes that only their engines know. If another team has the name of one, it loses that first.
+async fn record_volumes(
+    proxy: &Proxy,
+    objects: &BTreeSet<Object>,
+    caller: &Caller,
+) -> Result<(), ApiError> {
+    let manager = &proxy.manager;
+    for object in objects {
+        let Object::Volume(name) = object else {
+            continue;
+        };
+        let copies = manager.view(|view| assignment::unrecorded_copies(view, name))?;
+        if !copies.is_empty() && manager.cluster().owner_of(object).is_some() {
+            let release = TeamStep::Assign(None, BTreeSet::from([object.clone()]));
+            manager
+                .core
+                .step_team(release, caller.clone())
+                .await
+                .map_err(from_manager)?;
+        }
+        for (node, spec) in copies {
+            manager
+                .volumes
+                .add_volume(spec, Some(node), caller)
+                .await
+                .map_err(from_manager)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks an object by the team's rules, in the cluster after the change. Returns a warning.
+async fn check(
+    proxy: &Proxy,
+    next: &Arc<Cluster>,
+    team: &Team,
+    object: &Object,
+) -> Result<Option<String>, ApiError> {
+    let manager = &proxy.manager;
+    if let Object::Service(id) = object
+        && let Some(service) = next.service(*id)
+    {
+        manager.view(|view| {
+            assignment::check_service(
+                &View {
+                    cluster: next,
+                    ..*view
+                },
+                team,
+                service,
+            )
+        })?;
+    }
+    let Object::Container(request) = object else {
+        return Ok(None);
+    };
+    let Some(placement) = next.placement(*request) else {
+        return Ok(None);
+    };
+    let spec = manager.containers.create_spec(*request).await;
+    let spec = spec
+        .map_err(|error| from_manager(error.into()))?
+        .ok_or_else(|| {
+            let name = &placement.name;
+            ApiError::unavailable(format!(
+                "the settings of container {name} are not known yet: try again when its node is up"
+            ))
+        })?;
+    manager.view(|view| {
+        assignment::check_container(
+            &View {
+                cluster: next,
+                ..*view
+            },
+            team,
+            placement,
+            &spec.body,
+        )
+    })
+}
