@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use flotilla_model::admin_api::{DECISIONS, Decision, ScaleDecision};
+use flotilla_model::admin_api::{DECISIONS, Decision, ScaleDecision, WithTeam};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
@@ -58,12 +58,15 @@ impl Explain {
         let container = utf8_percent_encode(&self.container, NON_ALPHANUMERIC);
         let path = format!("{DECISIONS}/{container}");
         with_client(&self.target, async |client| {
-            let decision: Explanation = client.get(&path).await?;
+            let decision: WithTeam<Explanation> = client.get(&path).await?;
             if self.format.as_deref() == Some("json") {
                 let json = serde_json::to_string_pretty(&decision).map_err(io::Error::from)?;
                 writeln!(out, "{json}")?;
             } else {
-                write!(out, "{}", decision.text())?;
+                write!(out, "{}", decision.value.text())?;
+                if let Some(team) = &decision.team {
+                    writeln!(out, "It belongs to team {team}.")?;
+                }
             }
             Ok(())
         })

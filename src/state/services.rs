@@ -98,6 +98,13 @@ impl Cluster {
         self.services.get(self.index.service_names.get(name)?)
     }
 
+    /// Returns the services whose names begin with this text.
+    pub fn services_by_name_prefix(&self, prefix: String) -> impl Iterator<Item = &Arc<Service>> {
+        let from = self.index.service_names.range(prefix.clone()..);
+        from.take_while(move |(name, _)| name.starts_with(&prefix))
+            .filter_map(|(_, id)| self.services.get(id))
+    }
+
     /// Returns one of the services behind an ingress port.
     pub fn service_at(&self, protocol: Protocol, port: u16) -> Option<&Arc<Service>> {
         self.services_at(protocol, port).next()

@@ -49,7 +49,7 @@ pub use nodes::{
     AddNode, Description, Engine, Generic, Kind, Node, Platform, Resources, SetEndpoint, Spec,
     State, Status, Superseded, UpdateNode,
 };
-pub use owners::{Assignment, OWNERS, OwnerRequest};
+pub use owners::{Assignment, OWNERS, OwnerRequest, WithTeam};
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
 pub use protection::{
     BackedUpVolume, BackupRequest, OpenedRepository, PromoteOptions, PromoteRequest, Promotion,

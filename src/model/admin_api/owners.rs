@@ -1,4 +1,4 @@
-//! Changes of owners.
+//! Owners, and changes of them.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,4 +28,17 @@ pub struct Assignment {
     /// The team's rules that apply only once a container is recreated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// A response about an object, with the object's owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "{T}WithTeam"))]
+#[serde(rename_all = "PascalCase")]
+pub struct WithTeam<T> {
+    /// The response.
+    #[serde(flatten)]
+    pub value: T,
+    /// The team that owns the object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }

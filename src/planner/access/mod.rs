@@ -7,6 +7,7 @@
 //! | [`redaction`] | what is hidden from a response |
 //! | [`operator`] | which changes count as scaling and restarting |
 //! | [`ownership`] | which objects a team owns |
+//! | [`projects`] | who may add to a Compose project or a stack |
 //! | [`assignment`] | which objects a team may be given |
 //! | [`visibility`] | which items of lists and which events it sees |
 //! | [`parameters`] | which query parameters reach an engine |
@@ -29,6 +30,7 @@ pub mod objects;
 pub mod operator;
 pub mod ownership;
 pub mod parameters;
+pub mod projects;
 pub mod redaction;
 mod references;
 pub mod roles;

@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use api_compat::extensions::labels;
+use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::inventory::Container;
 use flotilla_model::{
@@ -15,6 +16,7 @@ use flotilla_state::stray_volumes::volume_watch;
 use flotilla_state::{Cluster, Object, Refusal};
 
 use super::{check_name, refusal};
+use crate::requests::containers::lookup::resolve;
 use crate::view::{View, called, volumes};
 
 /// Returns the team of a container.
@@ -186,27 +188,36 @@ pub fn check_observed_port(
 }
 
 /// Returns true if a container has another owner. One that is being removed has none any longer.
-fn is_foreign(cluster: &Cluster, owner: Option<&TeamName>, container: &Container) -> bool {
+pub(super) fn is_foreign(
+    cluster: &Cluster,
+    owner: Option<&TeamName>,
+    container: &Container,
+) -> bool {
     let is_removed = |request| cluster.tombstone(request).is_some();
     team_of(cluster, container) != owner && !container.request.is_some_and(is_removed)
 }
 
-/// Fails if others have containers in a Compose project. The cluster would place and move them as one.
-pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), ApiError> {
-    let members = view
-        .inventory
-        .labelled(labels::COMPOSE_PROJECT, Some(project));
-    match members
-        .iter()
-        .any(|it| is_foreign(view.cluster, Some(&team.name), it))
-    {
-        true => Err(refusal(
-            team,
-            format!("the project name {project:.80}"),
-            "it has another owner, so choose another with `docker compose -p NAME`",
-        )),
-        false => Ok(()),
-    }
+/// Returns the team of the object that the response to an inspect describes.
+pub fn team_of_inspected<'a>(
+    view: &View<'a>,
+    operation: Operation,
+    response: Json<'_>,
+) -> Option<&'a TeamName> {
+    let (cluster, text) = (view.cluster, |field| response.get(field)?.str());
+    let object = match operation {
+        Operation::ContainerInspect => {
+            return team_of(cluster, &*resolve(view, &text("Id")?).ok()??);
+        }
+        Operation::NetworkInspect => Object::Network(text("Id")?.parse().ok()?),
+        Operation::VolumeInspect => Object::Volume(text("Name")?.into_owned()),
+        Operation::ServiceInspect => Object::Service(text("ID")?.parse().ok()?),
+        Operation::TaskInspect => Object::Service(text("ServiceID")?.parse().ok()?),
+        Operation::SecretInspect | Operation::ConfigInspect => {
+            Object::File(text("ID")?.parse().ok()?)
+        }
+        _ => return None,
+    };
+    cluster.owner_of(&object)
 }
 
 /// Returns a warning for each of these volumes and networks that a team owns. A team may have taken the name first.

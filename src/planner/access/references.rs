@@ -7,7 +7,9 @@ use serde_json::Value;
 
 use super::container::Source;
 use super::schema::{items, members, text};
-use super::{admin_only, expect_grant, names, needs_grant, ownership, refusal, withdrawn};
+use super::{
+    admin_only, expect_grant, names, needs_grant, ownership, projects, refusal, withdrawn,
+};
 use crate::requests::containers::lookup::resolve;
 use crate::view::{View, called};
 
@@ -149,7 +151,7 @@ pub fn check_inherited_labels(
             expect_grant(team, what(), &Grant::Traefik)?;
         }
         if name == labels::COMPOSE_PROJECT
-            && ownership::check_project(view, team, text(value)).is_err()
+            && projects::check_project(view, team, text(value)).is_err()
         {
             return Err(refusal(
                 team,
@@ -168,6 +170,6 @@ pub(super) fn check_project_label(
 ) -> Result<(), ApiError> {
     let project = object["Labels"][labels::COMPOSE_PROJECT].as_str();
     project.map_or(Ok(()), |project| {
-        ownership::check_project(view, team, project)
+        projects::check_project(view, team, project)
     })
 }

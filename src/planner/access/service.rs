@@ -16,7 +16,7 @@ use flotilla_model::{Grant, Team};
 
 use super::container::{self, Source};
 use super::references::{BUILTIN_NETWORKS, check_endpoint};
-use super::{admin_only, check_name, check_references, names, needs_grant, ownership};
+use super::{admin_only, check_name, check_references, names, needs_grant, ownership, projects};
 use crate::view::View;
 
 /// Tasks beyond the quota stay pending, and cost the managers memory.
@@ -53,6 +53,10 @@ pub fn judge(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiErro
     })?;
     let spec = ServiceSpec::parse(&text)?;
     check_name(team, &spec.name)?;
+    // A stack may have had several owners since before this rule.
+    if view.cluster.service_named(&spec.name).is_none() {
+        projects::check_stack(view, team, &text)?;
+    }
     let is_allowed = |label: &str| LABELS.contains(&label) || label.starts_with(labels::SCALE);
     names::check_labels(team, spec.labels.keys().map(String::as_str), is_allowed)?;
     if let Mode::Replicated { replicas: tasks } | Mode::ReplicatedJob { total: tasks, .. } =

@@ -5,6 +5,7 @@
 //! | `action.rs` | checks a request's permission, and starts its audit entry |
 //! | `containers.rs`, `images.rs`, `objects.rs`, `swarm.rs` | confine a team's request to its objects |
 //! | `events.rs` | filters event streams |
+//! | `owners.rs` | adds the team to inspects, filters lists by it, and checks an admin's creates |
 //! | `withdrawn.rs` | keeps a team out of containers that use a grant which it has lost |
 //! | `request.rs` | rewrites a request |
 //!
@@ -15,6 +16,7 @@ mod containers;
 mod events;
 mod images;
 mod objects;
+pub(crate) mod owners;
 mod request;
 mod swarm;
 #[cfg(test)]

@@ -1,9 +1,13 @@
 //! `GET /flotilla/v1/decisions/{name}`: why a container or task is where it is, or why it waits.
 
 use api_compat::protocol::error::ApiError;
+use flotilla_model::admin_api::WithTeam;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Task, UpdateState};
+use flotilla_model::{Task, TeamName, UpdateState};
+use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::view::services;
+use flotilla_state::Object;
+use serde::Serialize;
 
 use crate::Proxy;
 use crate::forward::reply::{self, Outcome};
@@ -15,7 +19,7 @@ pub(super) async fn explain(proxy: &Proxy, container: &str) -> Outcome {
         .as_ref()
         .and_then(|it| autoscaler.explain_scaling(it))
     {
-        return reply::ok_json(&decision);
+        return with_team(&decision, service.as_ref().and_then(|it| it.team.as_ref()));
     }
     let found = proxy.container(container).ok().map(|(_, found)| found);
     // A service's name may also be the start of a container's ID.
@@ -55,7 +59,16 @@ pub(super) async fn explain(proxy: &Proxy, container: &str) -> Outcome {
         let has_moved = decision.node.as_deref() != Some(node.as_str());
         has_moved.then(|| format!("It has moved to {node} since"))
     });
-    reply::ok_json(&decision)
+    let cluster = proxy.manager.cluster();
+    with_team(&decision, found.and_then(|it| team_of(&cluster, &it)))
+}
+
+/// Responds with a decision and the owner of its container or service.
+fn with_team(decision: &impl Serialize, team: Option<&TeamName>) -> Outcome {
+    reply::ok_json(&WithTeam {
+        value: decision,
+        team: team.cloned().map(String::from),
+    })
 }
 
 /// Responds with a task's decision and its state. A task that the scheduler has not seen has only the state.
@@ -87,7 +100,13 @@ fn explain_task(proxy: &Proxy, task: &Task) -> Outcome {
         )));
     };
     decision.since = Some(format!("Its state is {state}"));
-    reply::ok_json(&decision)
+    with_team(
+        &decision,
+        proxy
+            .manager
+            .cluster()
+            .owner_of(&Object::Service(task.service)),
+    )
 }
 
 /// Returns the reason why a container waits for its lost node.

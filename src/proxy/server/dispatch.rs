@@ -217,6 +217,13 @@ impl Proxy {
 
     /// Handles a request on this manager, within the client's rights.
     pub(crate) fn handle(&self, exchange: Exchange) -> Handling<'_> {
+        if access::owners::applies(self, &exchange) {
+            return Box::pin(access::owners::handle(self, exchange));
+        }
+        self.handle_by_role(exchange)
+    }
+
+    pub(crate) fn handle_by_role(&self, exchange: Exchange) -> Handling<'_> {
         match exchange.peer.caller.role.is_admin() {
             true => self.run_handler(exchange),
             false => Box::pin(access::handle(self, exchange)),

@@ -1,0 +1,89 @@
+//! The owners of Compose projects and stacks. Their clients take every object with the label for a part of one whole.
+//!
+//! **Invariant**: nobody adds an object to a project or a stack that has another owner's objects, not even an admin.
+
+use api_compat::extensions::labels;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Team, TeamName};
+
+use super::assignment::stack_in;
+use super::ownership::{is_foreign, team_of};
+use super::refusal;
+use crate::view::View;
+
+/// Fails if others have containers or networks in a Compose project.
+pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), ApiError> {
+    let containers = view
+        .inventory
+        .labelled(labels::COMPOSE_PROJECT, Some(project));
+    let mut networks = view.cluster.networks_of_group(project);
+    if containers
+        .iter()
+        .any(|it| is_foreign(view.cluster, Some(&team.name), it))
+        || networks.any(|it| !super::ownership::may_join(team, it))
+    {
+        let remedy = "it has another owner, so choose another with `docker compose -p NAME`";
+        return Err(refusal(
+            team,
+            format!("the project name {project:.80}"),
+            remedy,
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if others have services in the stack of a spec.
+pub(super) fn check_stack(view: &View<'_>, team: &Team, spec: &str) -> Result<(), ApiError> {
+    let Some(stack) = stack_in(spec.as_bytes()) else {
+        return Ok(());
+    };
+    if stack_owners(view, &stack).any(|owner| owner != Some(&team.name)) {
+        let remedy = "it has another owner, so choose another";
+        return Err(refusal(team, format!("the stack name {stack:.80}"), remedy));
+    }
+    Ok(())
+}
+
+/// Fails if the body of an admin's create has the label of a team's project or stack.
+pub fn check_for_admin(view: &View<'_>, body: &[u8]) -> Result<(), ApiError> {
+    let project = Json::parse(body)
+        .ok()
+        .and_then(|it| it.get_folded("Labels")?.get(labels::COMPOSE_PROJECT)?.str());
+    if let Some(project) = project {
+        let containers = view
+            .inventory
+            .labelled(labels::COMPOSE_PROJECT, Some(&project));
+        let owners = containers.iter().filter_map(|it| team_of(view.cluster, it));
+        let networks = view.cluster.networks_of_group(&project);
+        if let Some(team) = owners
+            .chain(networks.filter_map(|it| it.team.as_ref()))
+            .next()
+        {
+            return Err(owned("project", &project, team));
+        }
+    }
+    let Some(stack) = stack_in(body) else {
+        return Ok(());
+    };
+    let team = stack_owners(view, &stack).flatten().next();
+    team.map_or(Ok(()), |team| Err(owned("stack", &stack, team)))
+}
+
+/// Returns the owners of a stack's services. The client puts the stack's name before theirs.
+fn stack_owners<'a>(
+    view: &View<'a>,
+    stack: &'a str,
+) -> impl Iterator<Item = Option<&'a TeamName>> + use<'a> {
+    let named = view.cluster.services_by_name_prefix(format!("{stack}_"));
+    let members =
+        named.filter(move |it| stack_in(it.spec.text.as_bytes()).is_some_and(|own| own == stack));
+    members.map(|service| service.team.as_ref())
+}
+
+fn owned(kind: &str, name: &str, team: &TeamName) -> ApiError {
+    ApiError::conflict(format!(
+        "{kind} {name:.80} belongs to team {team}: choose another name, deploy as a member of the team, or take it over \
+         with `flotilla owner unset {kind}/{name:.80}`"
+    ))
+}
