@@ -75,7 +75,7 @@ struct Options {
     constraint: Vec<String>,
 
     /// Grant an exception: bind:PATH, bind:PATH/*, bind-ro:PATH, cap:NAME, ports:FIRST[-LAST], route:DOMAIN, registry:HOST,
-    /// image:NAME, network:NAME, subnets, traefik or builds
+    /// image:NAME, network:NAME, subnets, traefik, builder:ENGINE or builds
     #[arg(long, value_name = "GRANT")]
     allow: Vec<String>,
 }

@@ -35,6 +35,11 @@ pub struct Contact {
 }
 
 impl Contact {
+    /// Returns the connections to the engine.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Returns true if a manager of another cluster watches the engine. It gets `timeout` to show that.
     pub fn is_managed_by_another(
         &self,

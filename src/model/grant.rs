@@ -6,6 +6,7 @@ use std::str::FromStr;
 use api_compat::extensions::values;
 use serde::{Deserialize, Serialize};
 
+use crate::Endpoint;
 use crate::files::paths;
 
 /// An exception from the rules for deployers. It is stored as the text that users type.
@@ -36,13 +37,15 @@ pub enum Grant {
     Traefik,
     /// `builds`: building and loading images.
     Builds,
+    /// `builder:ENGINE`: building on this engine, which is on another host and outside the cluster.
+    Builder(Endpoint),
 }
 
 /// An invalid grant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid grant `{0}`: expected bind:PATH, bind:PATH/*, bind-ro:PATH, cap:NAME, ports:FIRST[-LAST], route:DOMAIN, \
-     registry:HOST, image:NAME, network:NAME, subnets, traefik or builds"
+     registry:HOST, image:NAME, network:NAME, subnets, traefik, builder:ENGINE or builds"
 )]
 pub struct BadGrant(String);
 
@@ -61,6 +64,7 @@ impl Grant {
         let word = Some(value).filter(|it| !it.is_empty() && it.chars().all(is_plain));
         Some(match (&*kind, value) {
             ("builds", "") => Self::Builds,
+            ("builder", _) => Self::Builder(value.parse().ok()?),
             ("subnets", "") => Self::Subnets,
             ("traefik", "") => Self::Traefik,
             ("bind", _) => match value.strip_suffix("/*") {
@@ -111,6 +115,7 @@ impl fmt::Display for Grant {
             Self::Subnets => f.write_str("subnets"),
             Self::Traefik => f.write_str("traefik"),
             Self::Builds => f.write_str("builds"),
+            Self::Builder(engine) => write!(f, "builder:{engine}"),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Grant, Resources};
+use crate::{Endpoint, Grant, Resources};
 
 /// A group of clients that own their objects together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +43,16 @@ impl Team {
             grants: BTreeSet::new(),
             withdrawn: BTreeSet::new(),
         }
+    }
+
+    /// Returns the engine on which the team builds.
+    pub fn builder(&self) -> Option<&Endpoint> {
+        self.grants.iter().find_map(|grant| {
+            let Grant::Builder(engine) = grant else {
+                return None;
+            };
+            Some(engine)
+        })
     }
 
     /// Returns true if the team has exactly this grant.

@@ -40,7 +40,7 @@ impl TeamStep {
     /// Returns true if a manager below [`OWNERS`](crate::OWNERS) would not understand the step.
     pub(super) fn needs_owners(&self) -> bool {
         match self {
-            Self::Set { after, .. } => !after.withdrawn.is_empty(),
+            Self::Set { after, .. } => !after.withdrawn.is_empty() || after.builder().is_some(),
             Self::Assign(..) => true,
             Self::Remove(_) | Self::Pulled(..) => false,
         }

@@ -1,6 +1,8 @@
 //! Images: cluster-wide tags, and distribution to the nodes that need them.
 
 mod deferred_removal;
+mod import;
+mod import_archive;
 pub(crate) mod moved_tags;
 mod replication;
 pub(crate) mod tags;

@@ -48,11 +48,11 @@ const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay after a registry has not answered.
 const REGISTRY_PAUSE: Duration = Duration::from_secs(60);
 /// Timeout for the first bytes of a saved image. An engine may have to unpack a large image first.
-const SAVE_START_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const SAVE_START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for a source that sends nothing.
-const SAVE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const SAVE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one transfer, whatever the image's size.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// Size limit for one line of an engine's progress messages.
 const LINE_MAX_BYTES: usize = 1 << 20;
 
@@ -372,24 +372,25 @@ async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Re
         return Err(Failure::Source(Reason::permanent(refusal(saved).await)));
     }
     let broken = Arc::new(OnceLock::new());
-    let mut request = Request::new(archive(
-        saved.into_body(),
-        Arc::clone(source),
-        Arc::clone(&broken),
-    ));
-    *request.method_mut() = Method::POST;
-    let tar = HeaderValue::from_static("application/x-tar");
-    request.headers_mut().insert(CONTENT_TYPE, tar);
-    let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
-    let loaded = host.send_large(ApiVersion::MAX, &target, request).await;
-    let outcome = match loaded {
-        Ok(reply) => finished(reply, host, SAVE_START_TIMEOUT).await,
-        Err(error) => Err(Reason::of(&error)),
-    };
+    let archive = archive(saved.into_body(), Arc::clone(source), Arc::clone(&broken));
+    let outcome = load(host, archive).await;
     // If the source was interrupted, the target only reports missing data. The source's reason is better.
     match broken.get() {
         Some(why) => Err(Failure::Source(Reason::transient(why))),
         None => outcome.map_err(Failure::Target),
+    }
+}
+
+/// Loads an archive of images on a node.
+pub(super) async fn load(host: &Host, archive: Body) -> Result<(), Reason> {
+    let mut request = Request::new(archive);
+    *request.method_mut() = Method::POST;
+    let tar = HeaderValue::from_static("application/x-tar");
+    request.headers_mut().insert(CONTENT_TYPE, tar);
+    let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
+    match host.send_large(ApiVersion::MAX, &target, request).await {
+        Ok(reply) => finished(reply, host, SAVE_START_TIMEOUT).await,
+        Err(error) => Err(Reason::of(&error)),
     }
 }
 

@@ -13,6 +13,7 @@
 //! | [`parameters`] | which query parameters reach an engine |
 //! | [`container`], [`service`], [`objects`] | which bodies a team may send |
 //! | [`images`] | which images a team may use and name |
+//! | [`builder`] | where it builds, and what its built images are called |
 //! | [`binds`] | which paths of a host it may mount |
 //! | [`withdrawn`] | which of its objects use a grant that it has lost |
 //! | [`subject`] | which object an audit entry names |
@@ -23,6 +24,7 @@
 pub mod accounts;
 pub mod assignment;
 pub mod binds;
+pub mod builder;
 pub mod container;
 pub mod images;
 mod names;

@@ -74,7 +74,11 @@ pub fn changed(mut team: Team, request: &TeamRequest) -> Result<Team, ApiError> 
     for text in &request.remove_grants {
         let removed = team.grants.take(&grant(text)?);
         let missing = || bad(format!("team {} has no grant {text}", team.name));
-        team.withdrawn.insert(removed.ok_or_else(missing)?);
+        let removed = removed.ok_or_else(missing)?;
+        // No object depends on a builder.
+        if !matches!(removed, Grant::Builder(_)) {
+            team.withdrawn.insert(removed);
+        }
     }
     for text in &request.add_grants {
         let grant = grant(text)?;
@@ -159,6 +163,7 @@ pub fn warnings(view: &View<'_>, team: &Team) -> Vec<String> {
         "builds are not inspected, so the grant builds gives access to the hosts and to all images";
     warnings.extend(team.has(&Grant::Builds).then(|| builds.to_owned()));
     warnings.extend(super::binds::link_warnings(team));
+    warnings.extend(super::builder::warning(team));
     warnings
 }
 

@@ -12,7 +12,7 @@ use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::access::roles::Permission;
 use flotilla_planner::access::teams::has_safe_copy;
 use flotilla_planner::access::withdrawn::shared_with;
-use flotilla_planner::access::{check_name, check_references, objects, refusal};
+use flotilla_planner::access::{builder, check_name, check_references, objects, refusal};
 use flotilla_transport::empty;
 use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
@@ -34,6 +34,14 @@ pub(super) async fn create(
     team: &Team,
     exchange: &mut Exchange,
 ) -> Result<(), ApiError> {
+    // buildx hides the refusal of its build, and asks for a privileged container instead.
+    if exchange
+        .query()?
+        .text("name")
+        .starts_with(builder::BUILDX_CONTAINER_PREFIX)
+    {
+        return Err(builder::missing(team));
+    }
     check_new_name(team, exchange)?;
     let source = match crate::files::report(exchange.headers())? {
         Some(_) => Source::ClientWithFiles,

@@ -10,7 +10,7 @@ use flotilla_model::{Grant, Team};
 use flotilla_planner::access::images::{
     check_own_tag, check_pull, in_allowed_registry, is_used_by_others, may_use, may_use_name,
 };
-use flotilla_planner::access::{expect_grant, refusal};
+use flotilla_planner::access::{builder, refusal};
 use flotilla_state::TeamStep;
 use http::Method;
 
@@ -23,7 +23,9 @@ use crate::forward::read_error;
 use crate::forward::reply::{self, Outcome, Reply, from_manager, no_such_image};
 
 pub(super) fn expect_builds(team: &Team) -> Result<(), ApiError> {
-    expect_grant(team, "building or loading an image", &Grant::Builds)
+    team.has(&Grant::Builds)
+        .then_some(())
+        .ok_or_else(|| builder::missing(team))
 }
 
 /// Fails as if the image did not exist, unless the team may use it. Clients then pull it.

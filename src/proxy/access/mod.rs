@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `action.rs` | checks a request's permission, and starts its audit entry |
 //! | `containers.rs`, `images.rs`, `objects.rs`, `swarm.rs` | confine a team's request to its objects |
+//! | `builder` | runs a team's builds on its own builder |
 //! | `events.rs` | filters event streams |
 //! | `owners.rs` | adds the team to inspects, filters lists by it, and checks an admin's creates |
 //! | `withdrawn.rs` | keeps a team out of containers that use a grant which it has lost |
@@ -12,6 +13,7 @@
 //! **Invariant**: a handler gets the references that were checked as IDs, and the body that was checked.
 
 mod action;
+pub(crate) mod builder;
 mod containers;
 mod events;
 mod images;

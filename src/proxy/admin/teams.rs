@@ -3,7 +3,7 @@
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, TeamRequest};
 use flotilla_model::{BadTeamName, Caller, ClientRole, Team, TeamName};
-use flotilla_planner::access::teams;
+use flotilla_planner::access::{builder, teams};
 use flotilla_state::{OWNERS, TeamStep};
 use http::StatusCode;
 
@@ -97,6 +97,13 @@ pub(super) fn find(proxy: &Proxy, name: &str) -> Result<Team, ApiError> {
 }
 
 async fn set(proxy: &Proxy, before: Option<Team>, after: Team, caller: Caller) -> Outcome {
+    builder::check_grants(&proxy.manager.cluster(), &after)?;
+    if let Some(engine) = after
+        .builder()
+        .filter(|it| before.as_ref().and_then(Team::builder) != Some(it))
+    {
+        crate::access::builder::check_new(proxy, &after, engine).await?;
+    }
     let step = TeamStep::Set {
         before: before.map(Box::new),
         after: Box::new(after.clone()),

@@ -9,7 +9,7 @@ use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
 use flotilla_engine::Host;
 use flotilla_runtime::spawn::spawn_detached;
-use flotilla_transport::empty;
+use flotilla_transport::{Body, empty};
 use http::header::UPGRADE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -53,18 +53,39 @@ pub(crate) async fn send(
     target: &str,
     exchange: Exchange,
 ) -> Result<Response<Incoming>, flotilla_engine::Error> {
+    host.send_upgradable(exchange.version, target, upstream(exchange))
+        .await
+}
+
+/// Returns a client's request with its headers, for an engine.
+pub(crate) fn upstream(exchange: Exchange) -> Request<Body> {
     let (parts, body) = exchange.request.into_parts();
     let mut upstream = Request::new(body);
     *upstream.method_mut() = parts.method;
     *upstream.headers_mut() = parts.headers;
-    host.send_upgradable(exchange.version, target, upstream)
-        .await
+    upstream
 }
 
 /// Joins the client's and the engine's connections if the engine has switched protocols. Returns the response for the
 /// client.
 pub(crate) fn hijack_connection(
     host: &Arc<Host>,
+    response: Response<Incoming>,
+    client_side: OnUpgrade,
+    guard: impl Send + 'static,
+) -> Reply {
+    let (span, host) = (
+        tracing::debug_span!("splice", node = %host.info.name),
+        Arc::clone(host),
+    );
+    let lost = async move { host.lost().await.to_string() };
+    hijack_until(lost, span, response, client_side, guard)
+}
+
+/// Like [`hijack_connection`], for any engine. The connections are closed when `lost` returns its reason.
+pub(crate) fn hijack_until(
+    lost: impl Future<Output = String> + Send + 'static,
+    span: tracing::Span,
     mut response: Response<Incoming>,
     client_side: OnUpgrade,
     guard: impl Send + 'static,
@@ -75,20 +96,16 @@ pub(crate) fn hijack_connection(
         return reply;
     }
     let engine_side = hyper::upgrade::on(&mut response);
-    let host = Arc::clone(host);
-    spawn_detached(
-        tracing::debug_span!("splice", node = %host.info.name),
-        async move {
-            let _guard = guard;
-            let (client, engine) = match tokio::try_join!(client_side, engine_side) {
-                Ok(both) => both,
-                Err(error) => {
-                    return tracing::debug!(%error, "a connection did not switch protocols");
-                }
-            };
-            join(&host, TokioIo::new(client), TokioIo::new(engine)).await;
-        },
-    );
+    spawn_detached(span, async move {
+        let _guard = guard;
+        let (client, engine) = match tokio::try_join!(client_side, engine_side) {
+            Ok(both) => both,
+            Err(error) => {
+                return tracing::debug!(%error, "a connection did not switch protocols");
+            }
+        };
+        join_until(lost, TokioIo::new(client), TokioIo::new(engine)).await;
+    });
     let mut reply = Response::new(empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *reply.headers_mut() = std::mem::take(response.headers_mut());
@@ -102,6 +119,14 @@ pub(crate) fn hijack_connection(
 /// Joins two streams until both directions have ended or the node is lost. If the engine stops reading, only that
 /// direction ends: its remaining output still reaches the client.
 pub(crate) async fn join<A, B>(host: &Host, client: A, engine: B)
+where
+    A: AsyncRead + AsyncWrite + Unpin,
+    B: AsyncRead + AsyncWrite + Unpin,
+{
+    join_until(async { host.lost().await.to_string() }, client, engine).await;
+}
+
+async fn join_until<A, B>(lost: impl Future<Output = String>, client: A, engine: B)
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
@@ -124,7 +149,7 @@ where
     let copied = tokio::select! {
         biased;
         copied = async { tokio::try_join!(up, down) } => copied.map(drop),
-        lost = host.lost() => Err(io::Error::other(lost.to_string())),
+        why = lost => Err(io::Error::other(why)),
     };
     if let Err(error) = copied {
         tracing::debug!(%error, "stream failed");

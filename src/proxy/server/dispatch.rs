@@ -200,8 +200,16 @@ impl Proxy {
         .await
     }
 
-    /// Handles a request here or on the leader.
+    /// Handles a request in the cluster, or on the builder of the client's team.
     pub(crate) async fn execute(self: &Arc<Self>, exchange: Exchange) -> Outcome {
+        match access::builder::team_of(self, &exchange) {
+            Some(team) => Box::pin(access::builder::handle(self, team, exchange)).await,
+            None => self.execute_in_cluster(exchange).await,
+        }
+    }
+
+    /// Handles a request here or on the leader.
+    pub(crate) async fn execute_in_cluster(self: &Arc<Self>, exchange: Exchange) -> Outcome {
         let operation = exchange.route.operation;
         if runs_to_completion(operation) {
             let proxy = Arc::clone(self);

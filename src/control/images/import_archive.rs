@@ -1,0 +1,239 @@
+//! Rewrites the archive of an image from an engine that is not trusted.
+//!
+//! An engine takes the names of the images that it loads from the archive, in several ways. So only blobs are copied, under
+//! new headers, and the manifest is written here.
+//!
+//! **Invariant**: the result names one image, by the given tag.
+
+use std::io;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use tar::{EntryType, Header};
+
+const BLOCK: usize = 512;
+const MANIFEST: &str = "manifest.json";
+const MANIFEST_MAX_BYTES: usize = 1 << 20;
+
+/// The state of one archive.
+#[derive(Debug, Default)]
+pub(super) struct Rewriter {
+    /// The part of a header that has arrived.
+    header: BytesMut,
+    /// The bytes that are left of the current entry, with its padding.
+    left: u64,
+    content: Content,
+    manifest: Vec<u8>,
+    manifest_bytes: usize,
+    blobs: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+enum Content {
+    #[default]
+    Skipped,
+    Blob,
+    Manifest,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    config: String,
+    layers: Vec<String>,
+    #[serde(skip_deserializing)]
+    repo_tags: Vec<String>,
+}
+
+impl Rewriter {
+    /// Takes the next bytes of the archive, and returns those to pass on.
+    pub(super) fn push(&mut self, mut bytes: Bytes) -> io::Result<Vec<Bytes>> {
+        let mut output = Vec::new();
+        while bytes.has_remaining() {
+            if self.left == 0 {
+                let part = bytes.split_to(bytes.len().min(BLOCK - self.header.len()));
+                self.header.extend_from_slice(&part);
+                if self.header.len() == BLOCK {
+                    let header = self.header.split();
+                    output.extend(self.begin_entry(&header)?);
+                }
+                continue;
+            }
+            let length =
+                usize::try_from(self.left).map_or(bytes.len(), |left| left.min(bytes.len()));
+            let part = bytes.split_to(length);
+            self.left -= length as u64;
+            match self.content {
+                Content::Skipped => {}
+                Content::Blob => output.push(part),
+                Content::Manifest => self.manifest.extend_from_slice(&part),
+            }
+        }
+        Ok(output)
+    }
+
+    /// Returns the end of the archive, with a manifest that gives the image this tag.
+    pub(super) fn finish(self, tag: &str) -> io::Result<Bytes> {
+        let manifest = self
+            .manifest
+            .get(..self.manifest_bytes)
+            .filter(|_| self.left == 0);
+        let manifest = manifest.ok_or_else(|| invalid("it is incomplete"))?;
+        let images: Vec<Image> =
+            serde_json::from_slice(manifest).map_err(|_| invalid("it has no valid manifest"))?;
+        let mut image = images
+            .into_iter()
+            .next()
+            .ok_or_else(|| invalid("it has no image"))?;
+        if !image
+            .layers
+            .iter()
+            .chain([&image.config])
+            .all(|it| self.blobs.contains(it))
+        {
+            return Err(invalid(
+                "a layer is missing, or the engine is older than version 25",
+            ));
+        }
+        image.repo_tags = vec![tag.to_owned()];
+        let manifest = serde_json::to_vec(&[image])?;
+        let mut end = header_of(MANIFEST, manifest.len() as u64)?.to_vec();
+        end.extend_from_slice(&manifest);
+        end.resize(end.len().next_multiple_of(BLOCK) + 2 * BLOCK, 0);
+        Ok(end.into())
+    }
+
+    fn begin_entry(&mut self, block: &[u8]) -> io::Result<Option<Bytes>> {
+        const MAX_BLOBS: usize = 4096;
+        if block.iter().all(|byte| *byte == 0) {
+            return Ok(None);
+        }
+        let header = Header::from_byte_slice(block);
+        let size = header.entry_size()?;
+        self.left = size
+            .checked_next_multiple_of(BLOCK as u64)
+            .ok_or_else(|| invalid("an entry is too large"))?;
+        self.content = Content::Skipped;
+        let path = String::from_utf8_lossy(&header.path_bytes()).into_owned();
+        if header.entry_type() != EntryType::Regular {
+            return Ok(None);
+        }
+        if path == MANIFEST {
+            let fits = usize::try_from(size)
+                .ok()
+                .filter(|size| *size <= MANIFEST_MAX_BYTES);
+            self.manifest_bytes = fits.ok_or_else(|| invalid("its manifest is too large"))?;
+            self.manifest.clear();
+            self.content = Content::Manifest;
+        } else if is_blob(&path) {
+            if self.blobs.len() == MAX_BLOBS {
+                return Err(invalid("it has too many layers"));
+            }
+            let header = header_of(&path, size)?;
+            self.blobs.push(path);
+            self.content = Content::Blob;
+            return Ok(Some(header));
+        }
+        Ok(None)
+    }
+}
+
+fn is_blob(path: &str) -> bool {
+    let digest = path.strip_prefix("blobs/sha256/");
+    digest.is_some_and(|it| it.len() == 64 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+fn header_of(path: &str, size: u64) -> io::Result<Bytes> {
+    let mut header = Header::new_gnu();
+    header.set_path(path)?;
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_entry_type(EntryType::Regular);
+    header.set_cksum();
+    Ok(Bytes::copy_from_slice(header.as_bytes()))
+}
+
+fn invalid(why: &str) -> io::Error {
+    io::Error::other(format!("the image's archive is invalid: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    fn blob(digit: char) -> String {
+        format!("blobs/sha256/{}", digit.to_string().repeat(64))
+    }
+
+    fn archive(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
+        let mut builder = tar::Builder::new(Vec::new());
+        for (path, kind, content) in entries {
+            let mut header = Header::new_gnu();
+            header.set_size(content.len() as u64);
+            header.set_entry_type(*kind);
+            builder
+                .append_data(&mut header, path, content.as_bytes())
+                .unwrap();
+        }
+        builder.into_inner().unwrap()
+    }
+
+    fn rewritten(archive: &[u8], chunk: usize) -> io::Result<Vec<(String, String)>> {
+        let (mut rewriter, mut output) = (Rewriter::default(), Vec::new());
+        for part in archive.chunks(chunk) {
+            output.extend(rewriter.push(Bytes::copy_from_slice(part))?.concat());
+        }
+        output.extend(rewriter.finish("shop/web:1")?);
+        let mut archive = tar::Archive::new(&output[..]);
+        let entries = archive.entries()?.map(|entry| {
+            let (mut entry, mut content) = (entry?, String::new());
+            entry.read_to_string(&mut content)?;
+            Ok((entry.path()?.display().to_string(), content))
+        });
+        entries.collect()
+    }
+
+    #[test]
+    fn only_blobs_and_one_name_are_passed_on() {
+        let (config, layer) = (blob('a'), blob('b'));
+        let image = |tag: &str| {
+            format!(r#"{{"Config":"{config}","Layers":["{layer}"],"RepoTags":["{tag}"]}}"#)
+        };
+        let manifest = format!("[{},{}]", image("busybox:latest"), image("redis:7"));
+        let archive = archive(&[
+            (&config, EntryType::Regular, "{}"),
+            ("index.json", EntryType::Regular, "names"),
+            (MANIFEST, EntryType::Regular, &manifest),
+            ("repositories", EntryType::Regular, "names"),
+            ("pax", EntryType::XHeader, "22 path=manifest.json\n"),
+            (&layer, EntryType::Regular, "layer"),
+            (&blob('c'), EntryType::Symlink, ""),
+        ]);
+        let expected = [
+            (config.clone(), "{}".to_owned()),
+            (layer.clone(), "layer".to_owned()),
+            (MANIFEST.to_owned(), format!("[{}]", image("shop/web:1"))),
+        ];
+        for chunk in [1, 511, 513, usize::MAX] {
+            assert_eq!(rewritten(&archive, chunk).unwrap(), expected, "{chunk}");
+        }
+        assert!(rewritten(&archive[..7 * BLOCK], 100).is_err());
+    }
+
+    #[test]
+    fn a_manifest_refers_only_to_blobs_of_the_archive() {
+        let config = blob('a');
+        for layer in ["../../etc/shadow", &blob('b')] {
+            let manifest = format!(r#"[{{"Config":"{config}","Layers":["{layer}"]}}]"#);
+            let entries = [
+                (&*config, EntryType::Regular, "{}"),
+                (MANIFEST, EntryType::Regular, &*manifest),
+            ];
+            assert!(rewritten(&archive(&entries), 100).is_err(), "{layer}");
+        }
+    }
+}

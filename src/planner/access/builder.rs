@@ -1,0 +1,174 @@
+//! The rules for a team's builder, and the names that its images get in the cluster.
+//!
+//! The team has all rights on its builder, so nothing that comes from there is trusted.
+//!
+//! **Invariant**: a built image enters the cluster only under a name below the team's.
+
+use api_compat::images::reference::{ImageRef, is_id_prefix};
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Endpoint, Grant, Team};
+use flotilla_state::Cluster;
+
+use super::images::is_in_namespace;
+use super::refusal;
+
+/// The start of the names of the containers that buildx creates if the engine does not let it build.
+pub const BUILDX_CONTAINER_PREFIX: &str = "buildx_buildkit_";
+
+/// Returns the refusal of a build by a team that has no grant for it.
+pub fn missing(team: &Team) -> ApiError {
+    let remedy = match team.builder() {
+        Some(_) => "build with the default builder, or push the image to a registry".to_owned(),
+        None => format!(
+            "an admin can give the team a builder with `flotilla team update {} --allow builder:ssh://HOST`",
+            team.name
+        ),
+    };
+    refusal(team, "building or loading an image on the nodes", remedy)
+}
+
+/// Fails unless the team has at most one builder, on another host than the manager's, that no other team has.
+pub fn check_grants(cluster: &Cluster, team: &Team) -> Result<(), ApiError> {
+    let mut builders = team
+        .grants
+        .iter()
+        .filter(|grant| matches!(grant, Grant::Builder(_)));
+    if let (Some(first), Some(second)) = (builders.next(), builders.next()) {
+        return Err(ApiError::bad_parameter(format!(
+            "a team has one builder: withdraw {first} or {second} with --allow-rm"
+        )));
+    }
+    let Some(engine) = team.builder() else {
+        return Ok(());
+    };
+    if is_on_manager(engine) {
+        return Err(unsuitable(
+            engine,
+            "it is on a manager's host, which has the cluster's keys",
+        ));
+    }
+    match cluster
+        .teams()
+        .find(|other| other.name != team.name && other.builder() == Some(engine))
+    {
+        Some(other) => Err(unsuitable(
+            engine,
+            &format!("it is the builder of team {}", other.name),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the engine with this ID is one of the cluster's nodes.
+pub fn check_engine(cluster: &Cluster, engine: &Endpoint, engine_id: &str) -> Result<(), ApiError> {
+    let mut nodes = cluster.nodes();
+    match nodes.find(|node| {
+        node.engine
+            .as_ref()
+            .is_some_and(|it| it.engine_id == engine_id)
+    }) {
+        Some(node) => Err(unsuitable(
+            engine,
+            &format!("it is node {} of the cluster", node.name),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the error for an engine that cannot be a team's builder.
+pub fn unsuitable(engine: &Endpoint, why: &str) -> ApiError {
+    ApiError::conflict(format!(
+        "{} cannot be a team's builder, because {why}: builds are root there, so use an engine that does nothing else",
+        engine.shown()
+    ))
+}
+
+/// Returns the warning for a builder that everybody can use.
+pub(super) fn warning(team: &Team) -> Option<String> {
+    let engine = team
+        .builder()
+        .filter(|it| matches!(it, Endpoint::Tcp { tls: None, .. }))?;
+    Some(format!(
+        "the builder {} accepts requests without TLS, so whoever reaches it can read and change the team's images",
+        engine.shown()
+    ))
+}
+
+/// Returns the cluster's name for an image of the team's builder: `shop/web:1` for `web:1` and for `shop/web:1`. Returns
+/// `None` for an ID, and for a digest without a tag.
+pub fn name_in_cluster(team: &Team, name: &str) -> Option<ImageRef> {
+    if is_id_prefix(name) && name.len() >= 12 {
+        return None;
+    }
+    let image = ImageRef::parse(name)
+        .ok()
+        .filter(|it| it.tag.is_some() || it.digest.is_none())?;
+    let tag = image.tag.as_deref().unwrap_or("latest");
+    let mut repository = image.familiar_name();
+    if !is_in_namespace(team, &image) {
+        // A registry's port is not valid in a path.
+        repository = format!(
+            "{}/{}",
+            team.name,
+            repository.to_ascii_lowercase().replace(':', "-")
+        );
+    }
+    ImageRef::parse(&format!("{repository}:{tag}"))
+        .ok()
+        .filter(|it| is_in_namespace(team, it))
+}
+
+fn is_on_manager(engine: &Endpoint) -> bool {
+    let host = match engine {
+        Endpoint::Unix(_) => return true,
+        Endpoint::Tcp { host, .. } => host,
+        Endpoint::Ssh { target, .. } => &target.host,
+    };
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn built_images_are_named_below_the_team() {
+        let team = Team::new("shop".parse().unwrap());
+        for (built, expected) in [
+            ("web", Some("shop/web:latest")),
+            ("docker.io/library/redis:7", Some("shop/redis:7")),
+            ("shop/web:1", Some("shop/web:1")),
+            ("blog/web:1", Some("shop/blog/web:1")),
+            (
+                "Registry.test:5000/web",
+                Some("shop/registry.test-5000/web:latest"),
+            ),
+            ("0123456789abcdef", None),
+            ("../web", None),
+        ] {
+            let name = name_in_cluster(&team, built).map(|it| it.familiar());
+            assert_eq!(name.as_deref(), expected, "{built}");
+        }
+    }
+
+    #[test]
+    fn a_builder_is_on_another_host() {
+        let check = |grants: &[&str]| {
+            let mut team = Team::new("shop".parse().unwrap());
+            team.grants
+                .extend(grants.iter().map(|it| it.parse::<Grant>().unwrap()));
+            check_grants(&Cluster::new(), &team).is_ok()
+        };
+        assert!(check(&["builder:ssh://ci@build"]));
+        assert!(!check(&["builder:ssh://a", "builder:ssh://b"]));
+        for local in [
+            "unix:///run/docker.sock",
+            "tcp://127.0.0.1:2375",
+            "ssh://localhost",
+        ] {
+            assert!(!check(&[&format!("builder:{local}")]), "{local}");
+        }
+    }
+}

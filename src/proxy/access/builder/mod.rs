@@ -1,0 +1,156 @@
+//! Runs a team's builds on its own builder, an engine outside the cluster.
+//!
+//! | file | responsibility |
+//! | --- | --- |
+//! | `mod.rs` | forwards requests to the builder |
+//! | `results.rs` | copies built images into the cluster |
+//! | `names.rs` | lets the team use them by the names that it built |
+//!
+//! **Invariant**: no build of a team with a builder reaches a node.
+
+mod names;
+mod results;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
+use flotilla_engine::Contact;
+use flotilla_model::{Endpoint, Team};
+use flotilla_planner::access::builder;
+use flotilla_transport::BoxError;
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+
+use crate::Proxy;
+use crate::docker::images::joined;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::Outcome;
+use crate::forward::{splice, with_query};
+
+pub(crate) use results::Results;
+
+/// Timeout for a request that the builder answers at once.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the caller's team if that has a builder, unless another manager has already dealt with that.
+pub(crate) fn team_of(proxy: &Proxy, exchange: &Exchange) -> Option<Arc<Team>> {
+    let name = exchange.peer.caller.team.as_ref()?;
+    let team = Arc::clone(proxy.manager.cluster().team(name).ok()?);
+    (team.builder().is_some() && !exchange.peer.is_manager()).then_some(team)
+}
+
+/// Handles a request of a team with a builder, on the manager that the client has reached.
+pub(crate) async fn handle(proxy: &Arc<Proxy>, team: Arc<Team>, mut exchange: Exchange) -> Outcome {
+    match exchange.route.operation {
+        Operation::Grpc => {
+            let build = Results::watch(proxy, &team, &exchange.peer.caller).await?;
+            let builder = Arc::clone(&build.builder);
+            forward(&builder, exchange, build).await
+        }
+        Operation::Build => classic_build(proxy, team, exchange).await,
+        Operation::Session | Operation::BuildCancel | Operation::BuildPrune => {
+            forward(&*connect(proxy, &team).await?, exchange, ()).await
+        }
+        // If the copy has another name, only the builder has the image under the registry's.
+        Operation::ImagePush => {
+            let name = joined(exchange.name(), exchange.query()?.text("tag"));
+            match names::copy_of(proxy, &team, &exchange.peer.caller, &name).await? {
+                Some(_) => forward(&*connect(proxy, &team).await?, exchange, ()).await,
+                None => proxy.execute_in_cluster(exchange).await,
+            }
+        }
+        _ => {
+            names::resolve(proxy, &team, &mut exchange).await?;
+            proxy.execute_in_cluster(exchange).await
+        }
+    }
+}
+
+/// Fails unless an engine is reachable, and is neither a node nor the builder of another team.
+pub(crate) async fn check_new(
+    proxy: &Proxy,
+    team: &Team,
+    engine: &Endpoint,
+) -> Result<(), ApiError> {
+    let (own, cluster) = (connect(proxy, team).await?, proxy.manager.cluster());
+    let others = cluster
+        .teams()
+        .filter(|it| it.name != team.name && it.builder().is_some());
+    let others =
+        join_all(others.map(|other| async move { (other, connect(proxy, other).await) })).await;
+    let is_same = |contact: &Arc<Contact>| contact.facts.engine_id == own.facts.engine_id;
+    match others
+        .iter()
+        .find(|(_, contact)| contact.as_ref().is_ok_and(is_same))
+    {
+        Some((other, _)) => Err(builder::unsuitable(
+            engine,
+            &format!("it is the builder of team {}", other.name),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Connects to a team's builder. Fails if that has become a node.
+async fn connect(proxy: &Proxy, team: &Team) -> Result<Arc<Contact>, ApiError> {
+    let engine = team.builder().ok_or_else(|| builder::missing(team))?;
+    let name = "builder"
+        .parse()
+        .map_err(|_| ApiError::internal("invalid name"))?;
+    let contact = proxy
+        .fleet
+        .connect(engine, &name)
+        .await
+        .map_err(unreachable)?;
+    builder::check_engine(&proxy.manager.cluster(), engine, &contact.facts.engine_id)?;
+    Ok(Arc::new(contact))
+}
+
+fn unreachable(error: impl std::fmt::Display) -> ApiError {
+    ApiError::unavailable(format!("the team's builder is not available: {error}"))
+}
+
+/// Passes a request on unread. `guard` is dropped when an upgraded connection ends.
+async fn forward(builder: &Contact, mut exchange: Exchange, guard: impl Send + 'static) -> Outcome {
+    let path = exchange.route.operation.target(&[exchange.name()]);
+    let (target, version) = (with_query(path, exchange.raw_query()), exchange.version);
+    let client_side = hyper::upgrade::on(&mut exchange.request);
+    let response = builder
+        .client()
+        .send_upgradable(version, &target, splice::upstream(exchange));
+    let response = response.await.map_err(unreachable)?;
+    // Keep-alive probes end the connection to a builder that is gone.
+    let (lost, span) = (std::future::pending(), tracing::debug_span!("team builder"));
+    Ok(splice::hijack_until(
+        lost,
+        span,
+        response,
+        client_side,
+        guard,
+    ))
+}
+
+/// Runs `POST /build`. The stream ends once the tagged images are in the cluster, or with the reason why they are not.
+async fn classic_build(proxy: &Arc<Proxy>, team: Arc<Team>, exchange: Exchange) -> Outcome {
+    let tags: Vec<_> = exchange.query()?.all("t").map(str::to_owned).collect();
+    let (proxy, caller) = (Arc::clone(proxy), exchange.peer.caller.clone());
+    let builder = connect(&proxy, &team).await?;
+    let reply = forward(&builder, exchange, ()).await?;
+    if !reply.status().is_success() {
+        return Ok(reply);
+    }
+    let copying = stream::once(async move {
+        let error = Results::copy_all(&proxy, &team, &caller, &builder, &tags)
+            .await
+            .err()?;
+        Some(Ok::<_, BoxError>(Frame::data(
+            error.stream_error_line().into(),
+        )))
+    });
+    let copying = copying.filter_map(std::future::ready);
+    Ok(reply.map(|body| StreamBody::new(BodyStream::new(body).chain(copying)).boxed_unsync()))
+}

@@ -1,0 +1,163 @@
+//! Replaces the names that a team has built, such as `web`, by those of their copies, such as `shop/web`.
+//!
+//! **Invariant**: the request is checked afterwards like any other, so a replacement grants nothing.
+
+use api_compat::images::reference::ImageRef;
+use api_compat::json::edit::{Edit, quote};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
+use flotilla_engine::EngineCall;
+use flotilla_model::{Caller, Team};
+use flotilla_planner::access::builder::name_in_cluster;
+use flotilla_planner::access::images::may_use;
+use flotilla_transport::full;
+use http::header::CONTENT_LENGTH;
+
+use super::{CALL_TIMEOUT, Results, connect};
+use crate::Proxy;
+use crate::access::request::set_query;
+use crate::forward::exchange::Exchange;
+use crate::forward::with_query;
+
+/// Rewrites the images that a request names.
+pub(super) async fn resolve(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    use Operation as O;
+    let caller = exchange.peer.caller.clone();
+    match exchange.route.operation {
+        O::ContainerCreate => in_body(proxy, team, exchange, &["Image"]).await,
+        O::ServiceCreate | O::ServiceUpdate => {
+            in_body(
+                proxy,
+                team,
+                exchange,
+                &["TaskTemplate", "ContainerSpec", "Image"],
+            )
+            .await
+        }
+        O::ImageInspect | O::ImageHistory | O::ImageSave | O::ImageTag | O::DistributionInspect => {
+            let copy = copy_of(proxy, team, &caller, exchange.name()).await?;
+            copy.map_or(Ok(()), |copy| set_name(exchange, copy))
+        }
+        O::ImageSaveMany => {
+            let given = exchange.query()?;
+            let mut query = given.clone();
+            query.remove("names");
+            for name in given.all("names") {
+                let copy = copy_of(proxy, team, &caller, name).await?;
+                query.add("names", copy.as_deref().unwrap_or(name));
+            }
+            set_query(exchange, &query)
+        }
+        O::ImageRemove => remove(proxy, team, exchange).await,
+        O::ImageList => {
+            Results::copy_new(proxy, team, &caller).await;
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Brings the copy of a built image up to date, and returns its name if that is another.
+pub(super) async fn copy_of(
+    proxy: &Proxy,
+    team: &Team,
+    caller: &Caller,
+    name: &str,
+) -> Result<Option<String>, ApiError> {
+    let mut failures = Results::copy_new(proxy, team, caller).await;
+    let (Some(copy), Ok(given)) = (name_in_cluster(team, name), ImageRef::parse(name)) else {
+        return Ok(None);
+    };
+    let (tag, core) = (copy.familiar(), &proxy.manager.core);
+    if let Some(error) = failures.images.remove(&tag) {
+        return Err(error);
+    }
+    proxy.fleet.until_listed().await;
+    if core.image(&tag).is_some() {
+        failures.unknown.map_or(Ok(()), Err)?;
+    } else {
+        // The copy may have been collected, and a cached build moves no tag. Without a builder, the client tries a pull.
+        let is_pulled =
+            core.image(name).is_some() && proxy.manager.view(|view| may_use(view, team, name));
+        if !is_pulled
+            && failures.unknown.is_none()
+            && let Ok(builder) = connect(proxy, team).await
+        {
+            Results::copy_all(proxy, team, caller, &builder, &[name.to_owned()]).await?;
+        }
+    }
+    let is_renamed = copy.familiar_name() != given.familiar_name() && core.image(&tag).is_some();
+    Ok(is_renamed.then(|| {
+        ImageRef {
+            digest: given.digest,
+            ..copy
+        }
+        .familiar()
+    }))
+}
+
+async fn in_body(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+    path: &[&str],
+) -> Result<(), ApiError> {
+    let body = exchange.read_body().await?;
+    *exchange.request.body_mut() = full(body.clone());
+    // The handler reports a body that cannot be read.
+    let Ok(mut edit) = Edit::new(&body) else {
+        return Ok(());
+    };
+    let field = path
+        .iter()
+        .try_fold(edit.root(), |object, key| object.get_folded(key));
+    if let Some((field, name)) = field.and_then(|field| Some((field, field.str()?)))
+        && let Some(copy) = copy_of(proxy, team, &exchange.peer.caller, &name).await?
+    {
+        edit.replace(field, quote(&copy));
+        exchange.request.headers_mut().remove(CONTENT_LENGTH);
+        *exchange.request.body_mut() = full(edit.finish());
+    }
+    Ok(())
+}
+
+/// Removes the name on the builder too. Otherwise its image would be copied again when it is next used.
+async fn remove(proxy: &Proxy, team: &Team, exchange: &mut Exchange) -> Result<(), ApiError> {
+    Results::copy_new(proxy, team, &exchange.peer.caller).await;
+    let name = exchange.name().to_owned();
+    let copy = name_in_cluster(team, &name).map(|it| it.familiar());
+    let Some(copy) = copy.filter(|copy| proxy.manager.core.image(copy).is_some()) else {
+        return Ok(());
+    };
+    if let Ok(builder) = connect(proxy, team).await {
+        for built in [
+            &*name,
+            copy.split_once('/').map_or(&*copy, |(_, rest)| rest),
+        ] {
+            let call = builder
+                .client()
+                .call(EngineCall::delete(Operation::ImageRemove.target(&[built])));
+            // The builder has one of the two names at most.
+            let _ = tokio::time::timeout(CALL_TIMEOUT, call).await;
+        }
+    }
+    set_name(exchange, copy)
+}
+
+/// Replaces the name in the path, which the leader reads if the request is forwarded.
+fn set_name(exchange: &mut Exchange, name: String) -> Result<(), ApiError> {
+    let path = format!(
+        "/v{}{}",
+        exchange.version,
+        exchange.route.operation.target(&[&name])
+    );
+    let uri = with_query(path, exchange.raw_query()).parse();
+    *exchange.request.uri_mut() =
+        uri.map_err(|_| ApiError::bad_parameter("the image's name is too long"))?;
+    exchange.route.name = name;
+    Ok(())
+}
