@@ -1,5 +1,6 @@
 //! The paths of a host that a team may mount.
 
+use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::files::{Bind, FileMount, paths};
@@ -51,12 +52,19 @@ pub(super) fn link_warnings(team: &Team) -> impl Iterator<Item = String> {
 /// Fails if a create body mounts a path of its host that the team was not granted.
 pub fn check(team: &Team, body: &[u8]) -> Result<(), ApiError> {
     let body = Json::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-    check_all(team, Bind::all(body).into_iter())
+    let directory = body
+        .get_folded("Labels")
+        .and_then(|all| all.get(labels::COMPOSE_DIRECTORY)?.str());
+    check_all(team, Bind::all(body).into_iter(), directory.as_deref())
 }
 
 /// Fails if the team was not granted one of these paths of a host. The Docker socket needs no grant, because the
-/// team gets a [scoped one](crate::sockets).
-pub fn check_all(team: &Team, mut binds: impl Iterator<Item = Bind>) -> Result<(), ApiError> {
+/// team gets a [scoped one](crate::sockets). `project` is the directory of a Compose project on the client's machine.
+pub fn check_all(
+    team: &Team,
+    mut binds: impl Iterator<Item = Bind>,
+    project: Option<&str>,
+) -> Result<(), ApiError> {
     let is_allowed =
         |it: &Bind| is_engine_socket(&it.source) || is_granted(team, &it.source, it.is_read_only);
     let Some(bind) = binds.find(|it| !is_allowed(it)) else {
@@ -66,7 +74,13 @@ pub fn check_all(team: &Team, mut binds: impl Iterator<Item = Bind>) -> Result<(
         "the bind mount of {:.200} (HostConfig.Binds or Mounts)",
         bind.source
     );
-    Err(needs_grant(team, what, &grant_for(bind)))
+    let upload = "to use files of your own machine, run the client through `flotilla connect`";
+    if project.is_some_and(|it| it.len() > 1 && paths::below(&bind.source, it).is_some()) {
+        return Err(refusal(team, what, upload));
+    }
+    let mut refused = needs_grant(team, what, &grant_for(bind));
+    refused.message += &format!(" if it is a path on the nodes; {upload}");
+    Err(refused)
 }
 
 /// Returns the narrowest grant that allows a bind mount.

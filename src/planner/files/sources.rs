@@ -142,7 +142,7 @@ impl Facts<'_> {
         self.add_nested_data(&mut plan, survey);
         if let Some(team) = self.team {
             binds::check_client_files(team, &plan.mounts)?;
-            binds::check_all(team, plan.created.iter().cloned())?;
+            binds::check_all(team, plan.created.iter().cloned(), None)?;
         }
         Ok(plan)
     }
