@@ -6,6 +6,7 @@ mod manual;
 mod pages;
 mod quick_start;
 mod shell;
+mod users;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -71,6 +72,7 @@ fn cases() -> Vec<Case> {
         case("a_hung_login_is_abandoned", login_hangs),
         case("a_killed_manager_leaves_no_ssh", manager_killed),
         case("a_manager_elsewhere_is_reached_by_a_context", by_context),
+        case("an_account_has_its_users_role_over_ssh", users::sign_in),
         case("connection_errors_include_advice", failures),
         case("doctor_passes_healthy_hosts", doctor::healthy_hosts),
         case("doctor_finds_faults_and_fixes", doctor::faulty_hosts),

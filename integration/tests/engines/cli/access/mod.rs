@@ -1,7 +1,9 @@
 //! Roles, teams and the audit log, through TLS and the stock clients.
 
 mod audit;
+mod builds;
 mod hosts;
+mod owners;
 mod roles;
 mod sockets;
 mod teams;
@@ -21,7 +23,9 @@ use crate::cli::contains;
 pub(crate) fn cases() -> Vec<Case> {
     [
         audit::cases(),
+        builds::cases(),
         hosts::cases(),
+        owners::cases(),
         roles::cases(),
         sockets::cases(),
         teams::cases(),

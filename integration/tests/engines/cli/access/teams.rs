@@ -209,7 +209,7 @@ fn compose(lab: &Lab) -> Result<()> {
     let ((_shop, of_shop), (_blog, of_blog)) = (connect(&shop)?, connect(&blog)?);
     shop.write("motto", "shop")?;
     blog.write("motto", "blog")?;
-    shop.fails("docker compose -p app up -d", "--allow bind")?;
+    shop.fails("docker compose -p app up -d", "`flotilla connect`")?;
     shop.ok(&format!("{of_shop} up --wait"))?;
     shop.prints(
         &format!("{of_shop} run --rm -T --no-deps web wget -qO- app-web-1"),

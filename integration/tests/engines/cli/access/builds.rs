@@ -1,0 +1,75 @@
+//! A team builds on its own builder, and its results replace nobody else's images.
+
+use anyhow::{Result, ensure};
+use integration::harness::{Case, case};
+use integration::lab::Lab;
+
+use super::{User, cluster};
+use crate::cli::contains;
+
+pub(super) fn cases() -> Vec<Case> {
+    vec![case("a_team_builds_on_its_own_builder", own_builder)]
+}
+
+const DOCKERFILE: &str = "FROM busybox\nCOPY version /\nCMD [\"sleep\", \"600\"]\n";
+const PROJECT: &str = "services: {web: {build: ., stop_grace_period: 0s}}";
+
+fn own_builder(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 2)?;
+    let shop = User::deployer(&cluster, "shop", "--default-memory 32m")?;
+    let blog = User::deployer(&cluster, "blog", "--default-memory 32m")?;
+    shop.write("Dockerfile", DOCKERFILE)?;
+    shop.write("compose.yaml", PROJECT)?;
+    shop.write("version", "1")?;
+    shop.fails("DOCKER_BUILDKIT=0 docker build .", "--allow builder:")?;
+    let grant = |team: &str, host: usize| {
+        cluster.flotilla(&format!(
+            "team update {team} --allow builder:{}",
+            lab.host(host).tcp()
+        ))
+    };
+    contains(&grant("shop", 1)?.error_text()?, "it is node")?;
+    grant("shop", 2)?.ok()?;
+    contains(
+        &grant("blog", 2)?.error_text()?,
+        "it is the builder of team shop",
+    )?;
+
+    for version in ["1", "2"] {
+        shop.write("version", version)?;
+        shop.ok("docker compose -p app up -d --build")?;
+        shop.prints("docker exec app-web-1 cat /version", version)?;
+    }
+    let id = shop.ok("docker ps -q")?;
+    shop.ok("docker compose -p app up -d")?;
+    shop.prints("docker ps -q", &id)?;
+    for (version, build) in [
+        ("3", "docker build"),
+        ("4", "DOCKER_BUILDKIT=0 docker build"),
+    ] {
+        shop.write("version", version)?;
+        shop.ok(&format!("{build} -q -t tool ."))?;
+        shop.prints("docker run --rm tool cat /version", version)?;
+    }
+    shop.ok("docker service create --name tool --stop-grace-period 0s tool")?;
+
+    // A name that others use stays theirs.
+    shop.ok("docker build -q -t busybox -t blog/app .")?;
+    shop.prints("docker run --rm busybox cat /version", "4")?;
+    blog.fails("docker run --rm busybox cat /version", "No such file")?;
+    cluster.assert_error("run --rm busybox cat /version", "No such file")?;
+    let images = blog.ok("docker images --format '{{.Repository}}'")?;
+    ensure!(!images.contains("app"), "{images}");
+    shop.ok("docker rmi blog/app")?;
+    shop.fails("docker image inspect blog/app", "No such image")?;
+    for node in &lab.hosts()[..2] {
+        let names = node.docker(&["images", "--format={{.Repository}}"])?;
+        ensure!(
+            names
+                .lines()
+                .all(|name| name != "tool" && name != "app-web"),
+            "{names}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,344 @@
+//! Ports, projects, volumes and rights keep their owners.
+
+use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
+use integration::harness::{Case, case};
+use integration::lab::Lab;
+use integration::{http, wait};
+
+use super::{User, cluster};
+use crate::cli::{WAIT_TIMEOUT, contains};
+
+pub(super) fn cases() -> Vec<Case> {
+    vec![
+        case("a_port_has_one_owner", ports),
+        case(
+            "a_container_that_cannot_start_closes_no_port",
+            refused_start,
+        ),
+        case("a_quota_holds_after_an_engine_restart", quota),
+        case("a_project_changes_hands_only_on_request", projects),
+        case("a_withdrawn_grant_closes_older_containers", withdrawn_grant),
+        case("a_renewal_keeps_role_and_team", renewal),
+        case("a_team_gets_no_data_by_its_name", names),
+        case("a_restored_volume_keeps_its_team", restore),
+    ]
+}
+
+const SMALL: &str = "--default-memory 32m";
+const SLEEP: &str = "--stop-timeout 0 busybox sleep 600";
+const OTHER_OWNER: &str = "belongs to another owner";
+
+/// Returns the end of a `service create` whose tasks serve this text on port 80.
+fn server(text: &str) -> String {
+    format!("--stop-grace-period 0s busybox sh -c 'echo {text} >index.html; exec httpd -f'")
+}
+
+fn until_served(address: &str, port: u16, text: &str) -> Result<()> {
+    wait::until(&format!("{text} on {address}:{port}"), WAIT_TIMEOUT, || {
+        let reply = http::get(&format!("tcp://{address}:{port}"), "/", WAIT_TIMEOUT / 10)?;
+        contains(&reply.text(), text).map(Some)
+    })
+}
+
+fn flotilla_fails(cluster: &Cluster, line: &str, error: &str) -> Result<()> {
+    contains(&cluster.flotilla(line)?.error_text()?, error).with_context(|| line.to_owned())
+}
+
+fn ports(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 2)?;
+    let (shop, blog) = (
+        User::deployer(&cluster, "shop", SMALL)?,
+        User::deployer(&cluster, "blog", SMALL)?,
+    );
+    blog.ok(&format!(
+        "docker service create --name web -p 8081:80 {}",
+        server("blog")
+    ))?;
+    let node = lab.host(0).address();
+    for port in [
+        format!("{node}:8081"),
+        "8081".to_owned(),
+        "8081-8081".to_owned(),
+    ] {
+        let refused = shop
+            .run(&format!("docker run -d -p {port}:80 {SLEEP}"))?
+            .error_text()?;
+        ensure!(
+            refused.contains("8081") && !refused.contains("blog") && !refused.contains("web"),
+            "{refused}"
+        );
+    }
+    shop.prints("docker ps -aq", "")?;
+    until_served(node, 8081, "blog")?;
+    cluster.assert_error(
+        &format!("run -d -p 8081:80 {SLEEP}"),
+        "belongs to team blog",
+    )?;
+
+    // A stopped container keeps its port.
+    cluster.ok(&format!("run -d --name admin -p 8082:80 {SLEEP}"))?;
+    blog.ok(&format!(
+        "docker run -d --name tool -p 8083:80 {SLEEP}; docker stop tool"
+    ))?;
+    cluster.ok("stop admin")?;
+    for port in ["8082:80", "published=8082,target=80,mode=host", "8083:80"] {
+        shop.fails(
+            &format!("docker service create -d -p {port} {}", server("shop")),
+            OTHER_OWNER,
+        )?;
+    }
+    shop.fails(&format!("docker run -d -p 8083:80 {SLEEP}"), OTHER_OWNER)?;
+    cluster.ok("start admin")?;
+    blog.ok("docker start tool; docker rm -f tool")?;
+    shop.ok(&format!("docker run -d -p 8083:80 {SLEEP}"))?;
+
+    // So do the manager, and a container that the cluster did not create.
+    lab.host(1).docker(&[
+        "run",
+        "-d",
+        "--stop-timeout=0",
+        "--name=direct",
+        "-p=8084:80",
+        "busybox",
+        "sleep",
+        "600",
+    ])?;
+    cluster.wait_for_output(
+        "inspect -f {{.State.Status}} direct",
+        "running",
+        WAIT_TIMEOUT,
+    )?;
+    let (_, api) = shop.address.rsplit_once(':').context("no port")?;
+    for port in [api, "8084"] {
+        shop.fails(&format!("docker run -d -p {port}:80 {SLEEP}"), OTHER_OWNER)?;
+        shop.fails(
+            &format!("docker service create -d -p {port}:80 {}", server("shop")),
+            OTHER_OWNER,
+        )?;
+    }
+    Ok(())
+}
+
+fn refused_start(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    cluster.ok(&format!(
+        "service create --name web -p 8081:80 {}",
+        server("first")
+    ))?;
+    cluster.assert_error(
+        &format!("run -d -p 8081:80 {SLEEP}"),
+        "already in use by service web",
+    )?;
+    // Once this port is open, the node has a configuration from after the refusal.
+    cluster.ok(&format!(
+        "service create --name other -p 8082:80 {}",
+        server("second")
+    ))?;
+    until_served(lab.host(0).address(), 8082, "second")?;
+    until_served(lab.host(0).address(), 8081, "first")
+}
+
+fn quota(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    let shop = User::deployer(&cluster, "shop", "--memory 64m --default-memory 64m")?;
+    for name in ["web1", "web2", "web3"] {
+        shop.ok(&format!(
+            "docker run -d --name {name} --restart always {SLEEP}; docker stop {name}"
+        ))?;
+    }
+    let host = lab.host(0);
+    host.stop_engine()?;
+    host.start_engine()?;
+    wait::until_true("one container to run", WAIT_TIMEOUT * 2, || {
+        let running = host.docker(&["ps", "-q", "--filter=name=^web"])?;
+        Ok(running.lines().count() == 1
+            && cluster.flotilla("team ls")?.ok()?.contains("64MiB / 64MiB"))
+    })
+}
+
+const PROJECT: &str = "
+services:
+  web:
+    image: busybox
+    command: sleep 600
+    stop_grace_period: 0s
+    environment: {VERSION: '${VERSION:-1}'}
+    volumes: ['data:/data']
+volumes: {data: {}}
+";
+
+fn projects(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 2)?;
+    let (shop, blog) = (
+        User::deployer(&cluster, "shop", SMALL)?,
+        User::deployer(&cluster, "blog", SMALL)?,
+    );
+    let admin = User::of(&cluster, "admin")?;
+    for user in [&shop, &blog, &admin] {
+        user.write("compose.yaml", PROJECT)?;
+    }
+    let up = |version: u8| format!("VERSION={version} docker compose -p app up -d");
+    shop.ok(&format!(
+        "{}; docker exec app-web-1 sh -c 'echo kept >/data/file'",
+        up(1)
+    ))?;
+    let id = shop.ok("docker ps -q")?;
+    admin.fails(&up(2), "project app belongs to team shop")?;
+    shop.prints("docker ps -q", &id)?;
+    admin.prints(
+        "docker inspect -f '{{.Team}}' app-web-1 app_data app_default",
+        "shop\nshop\nshop",
+    )?;
+    admin.prints(
+        "docker ps -qf team=shop; docker ps -qf team=blog; docker volume ls -qf team=shop",
+        &format!("{id}\napp_data"),
+    )?;
+    contains(
+        &admin.ok("flotilla explain app-web-1")?,
+        "It belongs to team shop.",
+    )?;
+
+    admin.fails(
+        "flotilla owner set blog volume/app_data",
+        "container app-web-1 uses volume app_data",
+    )?;
+    admin.prints(
+        "flotilla owner unset project/app",
+        "container app-web-1\nnetwork app_default\nvolume app_data",
+    )?;
+    shop.prints("docker ps -aq; docker volume ls -q", "")?;
+    admin.ok(&format!("{}; flotilla owner set blog project/app", up(2)))?;
+    blog.prints("docker exec app-web-1 cat /data/file", "kept")?;
+    blog.ok(&up(3))?;
+    blog.prints(
+        "docker exec app-web-1 sh -c 'echo $VERSION; cat /data/file'",
+        "3\nkept",
+    )?;
+
+    admin.ok(&format!("docker run -d --name root --privileged {SLEEP}"))?;
+    admin.fails("flotilla owner set blog container/root", "Privileged")?;
+    admin.ok(&format!(
+        "docker service create --name web {}; flotilla owner set shop service/web",
+        server("web")
+    ))?;
+    shop.prints("docker exec $(docker ps -q) cat index.html", "web")
+}
+
+fn withdrawn_grant(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    lab.host(0).shell("mkdir -p /tmp/shop")?;
+    let shop = User::deployer(
+        &cluster,
+        "shop",
+        &format!("{SMALL} --allow bind:/tmp/shop --allow subnets"),
+    )?;
+    shop.ok(&format!(
+        "docker run -d --name old -v /tmp/shop:/a {SLEEP}; docker run -d --name plain {SLEEP}
+         docker run -d --name beside --pid container:old {SLEEP}
+         docker create --name source -v /tmp/shop:/a busybox; docker run -d --name heir --volumes-from source {SLEEP}
+         docker rm source; docker network create --subnet 10.97.3.0/24 own
+         docker service create -d --name web --mount type=bind,src=/tmp/shop,dst=/a {}",
+        server("web")
+    ))?;
+    let warnings = cluster
+        .flotilla("team update shop --allow-rm bind:/tmp/shop --allow-rm subnets")?
+        .stderr;
+    for object in ["container old", "container heir", "service web"] {
+        contains(&warnings, &format!("{object} still uses bind:/tmp/shop"))?;
+    }
+    contains(&warnings, "network own still uses subnets")?;
+    ensure!(!warnings.contains("plain"), "{warnings}");
+    for line in [
+        "exec old true",
+        "exec heir true",
+        "exec beside true",
+        "cp old:/a .",
+        "restart old",
+        "run --volumes-from old busybox",
+        "run --pid container:old busybox",
+    ] {
+        shop.fails(&format!("docker {line}"), "--allow bind:/tmp/shop")?;
+    }
+    shop.fails("docker network connect own plain", "--allow subnets")?;
+    shop.ok("docker exec plain true; docker logs old; docker rm -f beside old heir")
+        .map(drop)
+}
+
+fn renewal(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    let shop = User::deployer(&cluster, "shop", SMALL)?;
+    let renew = |options: &str| {
+        let line = format!(
+            "client-cert shop-ci --force --out {}/tls {options}",
+            shop.dir.path().display()
+        );
+        cluster.flotilla(line.trim())?.ok()
+    };
+    contains(&renew("")?, "shop-ci (role deployer, team shop)")?;
+    shop.fails("flotilla node ls", "not allowed for the role deployer")?;
+    let id = shop.ok("docker create --name web busybox")?;
+    shop.ok(&format!("docker rm {}", &id[..5]))?;
+    contains(&renew("--role viewer")?, "shop-ci (role viewer, team shop)")?;
+    flotilla_fails(&cluster, "client-cert shop-ci --force", "different roles")?;
+    let log = cluster.flotilla("audit")?.ok()?;
+    for entry in [
+        "shop AddGrants=image:busybox".to_owned(),
+        "shop-ci Role=viewer Team=shop".to_owned(),
+        format!("web {}", &id[..12]),
+        format!("{} web {}", &id[..5], &id[..12]),
+    ] {
+        contains(&log, &entry)?;
+    }
+    Ok(())
+}
+
+fn names(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 2)?;
+    cluster.ok("tag busybox acme/private")?;
+    flotilla_fails(&cluster, "team create acme", "--allow image:acme")?;
+    let acme = User::deployer(&cluster, "acme", &format!("{SMALL} --allow image:acme"))?;
+    acme.ok("docker run --rm acme/private true; docker volume create data")?;
+    lab.host(1).docker(&[
+        "run",
+        "--rm",
+        "-v",
+        "data:/v",
+        "busybox",
+        "sh",
+        "-c",
+        "echo private >/v/file",
+    ])?;
+    wait::until_true("the volume to be closed", WAIT_TIMEOUT, || {
+        Ok(acme.ok("docker volume ls -q")?.is_empty())
+    })?;
+    let read = "run --rm -v data:/v busybox cat /v/file";
+    acme.fails(&format!("docker {read}"), "an admin must decide")?;
+    acme.fails("docker volume rm data", "no such volume")?;
+    cluster.assert_error(read, "an admin must decide")?;
+    cluster.flotilla("owner set acme volume/data")?.ok()?;
+    acme.prints(&format!("docker {read}"), "private")
+}
+
+fn restore(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    let (shop, blog) = (
+        User::deployer(&cluster, "shop", SMALL)?,
+        User::deployer(&cluster, "blog", SMALL)?,
+    );
+    let admin = User::of(&cluster, "admin")?;
+    admin.write("password", "secret")?;
+    shop.ok("docker run --rm -v data:/v busybox sh -c 'echo orders >/v/file'")?;
+    admin.ok(&format!(
+        "flotilla volume repository {}:/srv/owners --no-state --password-file password
+         flotilla volume backup data; flotilla volume restore data --to copy",
+        lab.host(0).name()
+    ))?;
+    shop.prints("docker run --rm -v copy:/v busybox cat /v/file", "orders")?;
+    shop.ok("docker volume rm data")?;
+    blog.ok("docker volume create data")?;
+    admin.fails("flotilla volume restore data", "belongs to team blog")?;
+    blog.ok("docker volume rm data")?;
+    admin.ok("flotilla volume restore data")?;
+    shop.prints("docker run --rm -v data:/v busybox cat /v/file", "orders")
+}

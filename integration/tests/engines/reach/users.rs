@@ -1,0 +1,120 @@
+//! People sign in over ssh, with the roles of their accounts.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use integration::client::{Docker, Output};
+use integration::lab::{Host, Lab};
+use integration::{flotilla, wait};
+
+use super::{PLAIN, SSH, WAIT_TIMEOUT};
+
+/// The program and its files, as the host sees them.
+const PROGRAM: &str = "/run/lab/host/flotilla";
+const DIRECTORY: &str = "/run/users";
+/// The group of the account `guest`, which stands for the package's group `flotilla`.
+const GROUP: u32 = 22002;
+
+/// A manager that runs inside a host, and so knows its accounts.
+struct Manager<'a>(&'a Host);
+
+impl<'a> Manager<'a> {
+    fn start(host: &'a Host, other: &Host) -> Result<Self> {
+        std::fs::copy(flotilla::binary()?, host.dir().join("flotilla"))?;
+        let manager = Self(host);
+        host.shell(&format!(
+            "mkdir -p -m 755 {DIRECTORY}; cd {DIRECTORY}
+             timeout 600 setpriv --regid {GROUP} --clear-groups {PROGRAM} serve --data data \
+             --listen unix://{DIRECTORY}/f.sock --listen tcp://127.0.0.1:12375 \
+             --engine unix:///var/run/docker.sock --engine {} </dev/null >log 2>&1 &
+             echo $! >pid",
+            other.tcp()
+        ))?;
+        wait::until_true("both nodes", WAIT_TIMEOUT, || {
+            Ok(manager.ok("node ls")?.matches("Ready").count() == 2)
+        })?;
+        Ok(manager)
+    }
+
+    fn ok(&self, line: &str) -> Result<String> {
+        self.0.shell(&format!(
+            "DOCKER_HOST=unix://{DIRECTORY}/f.sock {PROGRAM} {line}"
+        ))
+    }
+}
+
+impl Drop for Manager<'_> {
+    fn drop(&mut self) {
+        let stop = format!(
+            "pid=$(cat {DIRECTORY}/pid); kill $pid; timeout 30 tail --pid $pid -f /dev/null; rm -rf {DIRECTORY} {PROGRAM}"
+        );
+        drop(self.0.shell(&stop));
+    }
+}
+
+pub(super) fn sign_in(lab: &Lab) -> Result<()> {
+    let host = lab.host(SSH);
+    let manager = Manager::start(host, lab.host(PLAIN))?;
+    let login = format!("guest@{}", host.address());
+    let docker = Docker::new(&format!("ssh://{login}{DIRECTORY}/f.sock"))?;
+    let run = |line: &str| -> Result<Output> {
+        let mut shell = Command::new("sh");
+        let line = format!("PATH={}:$PATH; {line}", lab.ssh()?.path().display());
+        docker.point(shell.args(["-ec", &line]))?;
+        docker.finish(&mut shell, b"")
+    };
+    let fails = |line: &str, expected: &str| {
+        let error = run(line)?.error_text()?;
+        ensure!(error.contains(expected), "{line}: {error}");
+        Ok(())
+    };
+    let on_host = |endpoint: &str, line: &str| format!("ssh {login} docker -H {endpoint} {line}");
+    let node_socket = format!("unix://{DIRECTORY}/f-{}.sock", host.name());
+
+    // An account without an entry is an admin.
+    run("docker create --name of-admin --privileged busybox")?.ok()?;
+    run(&on_host(&node_socket, "ps"))?.ok()?;
+
+    manager.ok("team create shop --allow image:busybox --default-memory 32m")?;
+    manager.ok("user add guest --role deployer --team shop")?;
+    run("docker run -d --name web --stop-timeout 0 busybox sleep 600; docker exec web true")?
+        .ok()?;
+    let names = "ps -a --format {{.Names}}";
+    for line in [
+        format!("docker {names}"),
+        on_host("tcp://127.0.0.1:12375", names),
+    ] {
+        let listed = run(&line)?.ok()?;
+        ensure!(listed == "web", "{line}: {listed}");
+    }
+    fails(
+        "docker run --privileged busybox",
+        "not allowed for team shop",
+    )?;
+    fails(
+        &on_host(&node_socket, "ps"),
+        "a node's socket is not allowed",
+    )?;
+    let for_containers = format!("unix://{DIRECTORY}/f-containers/docker.sock");
+    fails(&on_host(&for_containers, "ps"), "permission denied")?;
+    let log = manager.ok("audit --user guest")?;
+    ensure!(
+        log.contains("deployer (shop)") && log.contains("container.create"),
+        "{log}"
+    );
+
+    // A removed user is disconnected, and does not become an admin.
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| run("docker exec web sh -c 'touch /begun; sleep 600'"));
+        wait::until_true("the exec", WAIT_TIMEOUT, || {
+            Ok(run("docker exec web ls /begun")?.ok().is_ok())
+        })?;
+        manager.ok("user rm guest")?;
+        wait::until_true(
+            "the exec to end",
+            WAIT_TIMEOUT,
+            || Ok(waiting.is_finished()),
+        )
+    })?;
+    fails("docker ps", "the account guest has no role")
+}
