@@ -62,7 +62,7 @@ struct Reader<'a> {
 }
 
 pub(super) fn follow(page: Page) -> Result<()> {
-    let hosts = if page.text.contains("--name host4") {
+    let hosts = if page.text.contains("--name host4") || page.text.contains("builder:ssh://") {
         4
     } else {
         3

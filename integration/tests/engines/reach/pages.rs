@@ -37,6 +37,15 @@ const ACCESS: Rules = &[
         ),
     ),
     ("NET_ADMIN", Fails("is not allowed for team shop")),
+    ("build1", Means("host4")),
+    (
+        "flotilla audit",
+        After(
+            "(export DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=shop-ci DOCKER_HOST=tcp://127.0.0.1:2376
+             printf 'FROM busybox\\nRUN echo built >/file\\n' | docker build -q -t web:1 -
+             docker run --rm web:1 grep built /file)",
+        ),
+    ),
 ];
 const BACKUPS: Rules = &[
     (
