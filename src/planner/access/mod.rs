@@ -27,6 +27,8 @@ pub mod binds;
 pub mod builder;
 pub mod container;
 pub mod images;
+#[cfg(test)]
+mod isolation_tests;
 mod names;
 pub mod objects;
 pub mod operator;

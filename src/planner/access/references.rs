@@ -10,7 +10,6 @@ use super::schema::{items, members, text};
 use super::{
     admin_only, expect_grant, names, needs_grant, ownership, projects, refusal, withdrawn,
 };
-use crate::requests::containers::lookup::resolve;
 use crate::view::{View, called};
 
 /// The networks that every engine has and that a team may use.
@@ -107,10 +106,7 @@ fn use_container_ids(
                 format!("HostConfig.{field} with a container, in a service"),
             ));
         }
-        let found = resolve(view, reference)?;
-        let own = found.filter(|it| ownership::team_of(view.cluster, it) == Some(&team.name));
-        let missing = || ApiError::not_found(format!("No such container: {reference}"));
-        own.map(|it| it.id).ok_or_else(missing)
+        ownership::listed_container(view, &team.name, reference).map(|container| container.id)
     };
     for field in ["NetworkMode", "PidMode", "IpcMode"] {
         if let Some(reference) = text(&host[field]).strip_prefix("container:") {

@@ -85,9 +85,11 @@ pub fn find(
 }
 
 fn container(view: &View<'_>, caller: &Caller, reference: &str) -> Option<Subject> {
-    let found = resolve(view, reference).ok()??;
-    let is_visible = caller.sees(ownership::team_of(view.cluster, &found));
-    is_visible.then(|| Subject::new(&found.name(), found.id))
+    let found = match &caller.team {
+        Some(team) => ownership::listed_container(view, team, reference).ok()?,
+        None => resolve(view, reference).ok()??,
+    };
+    Some(Subject::new(&found.name(), found.id))
 }
 
 fn service(view: &View<'_>, team: Option<&Team>, reference: &str) -> Option<Subject> {

@@ -10,10 +10,11 @@ use flotilla_model::inventory::{
 };
 use flotilla_model::{
     ApiRange, Caller, ClusterId, ContainerId, EngineFacts, NetworkId, NodeId, Overlay, Owner,
-    Placement, Platform, Policy, RequestId, Resources, ServiceId, VolumeSpec,
+    Placement, Platform, Policy, RequestId, Resources, ServiceId, Team, TeamName, VolumeSpec,
 };
 use flotilla_state::{
     Cluster, Command, Envelope, FEATURE_LEVEL, NewVolume, Reservation, Settings as Committed,
+    TeamStep,
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -33,6 +34,11 @@ pub fn node(number: u8) -> NodeId {
 /// Returns the ID of a numbered network.
 pub fn network(number: u8) -> NetworkId {
     NetworkId::from_bytes([number; 32])
+}
+
+/// Returns the owner with this name. An empty one stands for the admins.
+pub fn owner(name: &str) -> Option<TeamName> {
+    name.parse().ok()
 }
 
 /// Returns the addresses of an overlay network.
@@ -164,6 +170,66 @@ impl World {
         world
     }
 
+    /// Returns a swarm with the teams `shop` and `blog`, which own nothing.
+    pub fn with_teams(nodes: usize) -> Self {
+        let mut world = Self::swarm(&vec![Resources::ZERO; nodes]);
+        for name in ["shop", "blog"] {
+            let after = Box::new(Team::new(name.parse().expect("a name")));
+            let before = None;
+            let step = TeamStep::Set { before, after };
+            world.apply(Command::StepTeam { step });
+        }
+        world
+    }
+
+    /// Starts a container of an [`owner`] on node `on`, like [`Self::starts`].
+    pub fn starts_for(
+        &mut self,
+        team: &str,
+        on: u8,
+        number: u8,
+        name: &str,
+        item: Value,
+    ) -> Arc<Container> {
+        let mut reserved = reservation(on, number, name, &[], &[]);
+        reserved.team = owner(team);
+        self.starts(reserved, item)
+    }
+
+    /// Adds a service of an [`owner`], with the name in its spec.
+    pub fn adds_service_for(&mut self, team: &str, number: u128, spec: &Value) {
+        let wanted = json!({ "spec": spec.to_string() });
+        let command = Command::AddService {
+            service: ServiceId::from_number(number),
+            name: spec["Name"].as_str().expect("a name").to_owned(),
+            wanted: serde_json::from_value(wanted).expect("a service"),
+        };
+        self.apply_as(team, command);
+    }
+
+    /// Adds a single-host network of an [`owner`].
+    pub fn adds_network_for(&mut self, team: &str, number: u8, name: &str) {
+        let command = Command::AddNetwork {
+            network: network(number),
+            name: name.to_owned(),
+            spec: "{}".to_owned(),
+            group: None,
+            node: None,
+            overlay: None,
+        };
+        self.apply_as(team, command);
+    }
+
+    /// Records a volume of an [`owner`], on node `on` or on none.
+    pub fn adds_volume_for(&mut self, team: &str, spec: VolumeSpec, on: Option<u8>) {
+        let command = Command::AddVolume {
+            spec,
+            on: on.map(node),
+            is_created: on.is_some(),
+        };
+        self.apply_as(team, command);
+    }
+
     /// Adds a service that scales from 0, and whose replicas reserve this much each.
     pub fn adds_autoscaled(&mut self, service: ServiceId, each: Resources) {
         let name = service.to_string();
@@ -206,8 +272,15 @@ impl World {
 
     /// Applies a command, which must be accepted.
     pub fn apply(&mut self, command: Command) {
+        self.apply_as("", command);
+    }
+
+    /// Applies a command of an [`owner`], which must be accepted.
+    pub fn apply_as(&mut self, team: &str, command: Command) {
         let (request, at) = (RequestId::from_bytes([0; 16]), Timestamp::UNIX_EPOCH);
-        let envelope = Envelope::new(request, Caller::local(), at, command);
+        let mut caller = Caller::local();
+        caller.team = owner(team);
+        let envelope = Envelope::new(request, caller, at, command);
         self.cluster.apply(envelope).expect("accepted");
     }
 

@@ -5,16 +5,17 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::{Match, Operation};
 use bytes::BytesMut;
 use flotilla_engine::EngineCall;
-use flotilla_model::{Caller, Team};
+use flotilla_model::{Caller, Team, TeamName};
 use flotilla_planner::access::container::{self, Source};
 use flotilla_planner::access::images::check_own_tag;
-use flotilla_planner::access::ownership::team_of;
+use flotilla_planner::access::ownership::{self, no_such_container, team_of};
 use flotilla_planner::access::roles::Permission;
 use flotilla_planner::access::teams::has_safe_copy;
 use flotilla_planner::access::withdrawn::shared_with;
 use flotilla_planner::access::{builder, check_name, check_references, objects, refusal};
 use flotilla_transport::empty;
 use futures_util::{StreamExt as _, stream};
+use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
@@ -118,15 +119,48 @@ pub(super) async fn own_id(
     team: &Team,
     reference: &str,
 ) -> Result<String, ApiError> {
-    proxy.until_container_listed(reference).await;
-    let refreshed = proxy.manager.containers.refresh_named(reference).await;
+    let exact = own_reference(proxy, &team.name, reference).await?;
+    proxy.until_container_listed(&exact).await;
+    let refreshed = proxy.manager.containers.refresh_named(&exact).await;
     refreshed.map_err(from_manager)?;
-    let (_, found) = proxy.container(reference)?;
-    match team_of(&proxy.manager.cluster(), &found) == Some(&team.name) {
-        true => Ok(found.alias().unwrap_or(found.id).to_string()),
-        false => Err(ApiError::not_found(format!(
-            "No such container: {reference}"
-        ))),
+    match proxy.container(&exact) {
+        Ok((_, found)) if team_of(&proxy.manager.cluster(), &found) == Some(&team.name) => {
+            Ok(found.alias().unwrap_or(found.id).to_string())
+        }
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
+        _ => Err(no_such_container(reference)),
+    }
+}
+
+/// Like [`ownership::container`]. Waits for the nodes' first lists, which may have an ID that is not committed yet.
+pub(crate) async fn own_reference(
+    proxy: &Proxy,
+    team: &TeamName,
+    reference: &str,
+) -> Result<String, ApiError> {
+    let find = || {
+        proxy
+            .manager
+            .view(|view| ownership::container(view, team, reference))
+    };
+    if let Ok(exact) = find() {
+        return Ok(exact);
+    }
+    proxy.fleet.until_listed().await;
+    find()
+}
+
+/// Returns a reference that names the same container in the whole cluster as `reference` does for the caller.
+pub(crate) fn container_reference(
+    proxy: &Proxy,
+    caller: &Caller,
+    reference: &str,
+) -> Result<String, ApiError> {
+    match &caller.team {
+        Some(team) => proxy
+            .manager
+            .view(|view| ownership::container(view, team, reference)),
+        None => Ok(reference.to_owned()),
     }
 }
 
@@ -160,7 +194,7 @@ pub(crate) async fn check_hijack(
         None => Ok(()),
         Some(team) if route.operation == Operation::ExecStart => check_exec(proxy, &team, id).await,
         Some(team) => {
-            let missing = |_| ApiError::not_found(format!("No such container: {}", route.name));
+            let missing = |_| no_such_container(&route.name);
             let id = own_id(proxy, &team, id).await.map_err(missing)?;
             withdrawn::check_one(proxy, &team, &id).await
         }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use flotilla_control::{Leader, as_forwarded};
 use flotilla_engine::{Change, Host};
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, Key, ManagerId, RequestId, admin_api};
+use flotilla_model::{ContainerId, Key, ManagerId, RequestId, TeamName, admin_api};
 use flotilla_planner::requests::containers::lookup::is_id_of;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::{either, next, wait_until};
@@ -32,7 +32,7 @@ use crate::failover::peer_api::CONTAINERS_PATH;
 use crate::failover::precondition::Precondition;
 use crate::forward::exchange::{Exchange, Peer, read_body};
 use crate::forward::reply::{self, Outcome};
-use crate::{Proxy, admin};
+use crate::{Proxy, access, admin};
 
 /// How long to wait for a container created by the leader to appear in the local inventory.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -107,8 +107,9 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 if depends_on_tags(operation) {
                     builders::commit_tags(proxy).await;
                 }
-                let pending_effect = PendingEffect::before(proxy, operation, exchange.name()).await;
-                let unbound = unbound_container(proxy, operation, exchange.name());
+                let changed = changed_container(proxy, &exchange);
+                let pending_effect = PendingEffect::before(operation, changed).await;
+                let unbound = unbound_container(proxy, &exchange);
                 let reply = forward_to_leader(
                     proxy,
                     member,
@@ -146,11 +147,17 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
 }
 
-/// Returns the container that an operation changes, if this manager lists it and its ID is not in the state. The leader
+/// Returns the container that a request changes, if this manager lists it and the caller may see it.
+fn changed_container(proxy: &Proxy, exchange: &Exchange) -> Option<(Arc<Host>, Arc<Container>)> {
+    effect(exchange.route.operation).filter(|effect| !matches!(effect, Effect::Creates))?;
+    let reference = access::container_reference(proxy, &exchange.peer.caller, exchange.name());
+    proxy.container(&reference.ok()?).ok()
+}
+
+/// Returns the container that a request changes, if this manager lists it and its ID is not in the state. The leader
 /// may not know it.
-fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<Arc<Container>> {
-    effect(operation).filter(|effect| !matches!(effect, Effect::Creates))?;
-    let (_, container) = proxy.container(name).ok()?;
+fn unbound_container(proxy: &Proxy, exchange: &Exchange) -> Option<Arc<Container>> {
+    let (_, container) = changed_container(proxy, exchange)?;
     let is_bound = proxy.manager.cluster().placement_of(container.id).is_some();
     (!is_bound).then_some(container)
 }
@@ -308,13 +315,13 @@ enum PendingEffect {
 }
 
 impl PendingEffect {
-    async fn before(proxy: &Proxy, operation: Operation, name: &str) -> Self {
+    async fn before(operation: Operation, changed: Option<(Arc<Host>, Arc<Container>)>) -> Self {
         let effect = match effect(operation) {
             None => return Self::Nothing,
             Some(Effect::Creates) => return Self::Created,
             Some(effect) => effect,
         };
-        let Ok((host, container)) = proxy.container(name) else {
+        let Some((host, container)) = changed else {
             return Self::Nothing;
         };
         let change = host.change(container.id).await;
@@ -466,6 +473,13 @@ pub(crate) async fn confirm_container(
     name: &str,
     peer: &Peer,
 ) -> Result<(), Outdated> {
+    let name = match &peer.caller.team {
+        Some(team) => Box::pin(confirm_own(proxy, team, name, peer.is_manager())).await?,
+        None => Some(name.to_owned()),
+    };
+    let Some(name) = name.as_deref() else {
+        return Ok(());
+    };
     proxy.until_container_listed(name).await;
     proxy.manager.containers.refresh_named(name).await?;
     let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
@@ -507,6 +521,22 @@ pub(crate) async fn confirm_container(
         true => Ok(()),
         false => Err(Outdated::Unobserved),
     }
+}
+
+/// Resolves a reference among a team's containers. They are all in the state, so catching up with it confirms that
+/// there is none.
+async fn confirm_own(
+    proxy: &Proxy,
+    team: &TeamName,
+    name: &str,
+    is_forwarded: bool,
+) -> Result<Option<String>, Outdated> {
+    let found = access::own_reference(proxy, team, name).await.ok();
+    if found.is_some() || is_forwarded || proxy.manager.core.is_alone() {
+        return Ok(found);
+    }
+    catch_up(proxy).await?;
+    Ok(access::own_reference(proxy, team, name).await.ok())
 }
 
 /// Catches up with the log, since a leader may have been deposed unknowingly, then refreshes the container from the

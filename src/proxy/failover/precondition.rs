@@ -15,6 +15,7 @@ use flotilla_transport::full;
 use http::StatusCode;
 
 use crate::Proxy;
+use crate::access::container_reference;
 use crate::docker::{images, networks, swarm, volumes};
 use crate::failover::attempt::status_of;
 use crate::failover::leader::{Outdated, catch_up};
@@ -81,7 +82,11 @@ impl Precondition {
                 self.removed = images::would_remove(proxy, name);
                 self.removed.is_some()
             }
-            _ => effect(operation).is_some() && self.record_container(proxy, operation, name),
+            _ => {
+                effect(operation).is_some()
+                    && container_reference(proxy, &exchange.peer.caller, name)
+                        .is_ok_and(|name| self.record_container(proxy, operation, &name))
+            }
         };
     }
 

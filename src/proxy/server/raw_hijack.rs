@@ -63,8 +63,8 @@ pub(crate) async fn hijack_connection(
         _ => {
             // After a failure, the local lookup decides.
             let _ = leader::confirm_container(proxy, &hijack.route.name, peer).await;
-            proxy
-                .container(&hijack.route.name)
+            access::container_reference(proxy, &peer.caller, &hijack.route.name)
+                .and_then(|reference| proxy.container(&reference))
                 .map(|(host, container)| (host, container.id.to_string()))
         }
     };

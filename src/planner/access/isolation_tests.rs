@@ -1,0 +1,59 @@
+//! Other owners' objects do not change what a team gets.
+
+use flotilla_model::{ContainerId, Team};
+use flotilla_state::Command;
+use serde_json::json;
+
+use super::ownership;
+use crate::view::testing::{CLUSTER, World, owner, reservation};
+
+fn shop() -> Team {
+    Team::new("shop".parse().unwrap())
+}
+
+#[test]
+fn containers_are_resolved_within_the_team() {
+    let mut world = World::with_teams(2);
+    world.starts_for("shop", 1, 0xa1, "web", json!({}));
+    world.starts_for("shop", 1, 0xb1, "db", json!({}));
+    world.starts_for("shop", 1, 0xb2, "cache", json!({}));
+    world.starts_for("blog", 1, 0xa2, "a1", json!({}));
+    world.lists_container(2, &json!({"Id": "ee".repeat(32), "Names": ["/web"]}));
+    for (number, name) in [(0xc1, "unbound"), (0xd1, "unlisted"), (0xf1, "reserved")] {
+        let mut reserved = reservation(1, number, name, &[], &[]);
+        reserved.team = owner("shop");
+        let (request, container) = (reserved.request, ContainerId::from_bytes([number; 32]));
+        world.apply(Command::Reserve(reserved));
+        if name == "unbound" {
+            let labels = json!({"com.flotilla.id": request, "com.flotilla.cluster": CLUSTER});
+            world.lists_container(
+                1,
+                &json!({"Id": container, "Names": ["/unbound"], "Labels": labels}),
+            );
+        } else if name == "unlisted" {
+            world.apply(Command::Bind { request, container });
+        }
+    }
+    for (reference, expected) in [
+        ("web", "a1a1"),
+        ("host1/web", "a1a1"),
+        ("host2/web", "404"),
+        ("a", "a1a1"),
+        ("a1", "a1a1"),
+        ("a2", "404"),
+        ("b", "400"),
+        ("c1", "c1c1"),
+        ("unbound", "c1c1"),
+        ("d1", "d1d1"),
+        ("reserved", "reserved"),
+        ("ee", "404"),
+        ("", "404"),
+    ] {
+        let found = world.view(|view| ownership::container(view, &shop().name, reference));
+        let found = found.unwrap_or_else(|error| error.status.as_str().to_owned());
+        assert!(found.starts_with(expected), "{reference}: {found}");
+    }
+    let listed = world.view(|view| ownership::containers_of(view, &shop().name));
+    let names: Vec<_> = listed.iter().map(|container| container.name()).collect();
+    assert_eq!(names, ["web", "db", "cache", "unbound"]);
+}
