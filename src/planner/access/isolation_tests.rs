@@ -2,10 +2,11 @@
 
 use flotilla_model::{ContainerId, Team};
 use flotilla_state::Command;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::ownership;
-use crate::view::testing::{CLUSTER, World, owner, reservation};
+use super::container::Source;
+use super::{check_references, ownership};
+use crate::view::testing::{CLUSTER, World, network, owner, reservation};
 
 fn shop() -> Team {
     Team::new("shop".parse().unwrap())
@@ -56,4 +57,47 @@ fn containers_are_resolved_within_the_team() {
     let listed = world.view(|view| ownership::containers_of(view, &shop().name));
     let names: Vec<_> = listed.iter().map(|container| container.name()).collect();
     assert_eq!(names, ["web", "db", "cache", "unbound"]);
+}
+
+fn spec(name: &str, image: &str) -> Value {
+    json!({"Name": name, "TaskTemplate": {"ContainerSpec": {"Image": image}}})
+}
+
+#[test]
+fn a_foreign_name_does_not_shadow_an_id_prefix() {
+    let mut world = World::with_teams(1);
+    world.adds_network_for("shop", 0xa1, "front");
+    world.adds_network_for("blog", 0xa2, "a1");
+    world.adds_service_for("shop", 1, &spec("web", "app"));
+    world.adds_service_for("blog", 2, &spec("00", "app"));
+    for (reference, expected) in [("a", true), ("a1", true), ("a2", false), ("", false)] {
+        let found = ownership::network(&world.cluster, &shop(), reference);
+        assert_eq!(found.is_ok(), expected, "{reference}");
+    }
+    for (reference, expected) in [("web", true), ("00", true), ("", false)] {
+        let found = ownership::service(&world.cluster, &shop(), reference);
+        assert_eq!(
+            found.is_ok_and(|found| found.name == "web"),
+            expected,
+            "{reference}"
+        );
+    }
+}
+
+#[test]
+fn a_create_gets_full_network_ids_and_reveals_no_names() {
+    let mut world = World::with_teams(1);
+    world.adds_network_for("shop", 0xa1, "front");
+    world.adds_network_for("blog", 0xa2, "private");
+    let body = |network: &str| json!({"HostConfig": {"NetworkMode": network}, "NetworkingConfig": {"EndpointsConfig": {network: {}}}});
+    let check = |network: &str| {
+        let mut checked = body(network);
+        let outcome =
+            world.view(|view| check_references(view, &shop(), &mut checked, Source::Client));
+        outcome.map(|()| checked)
+    };
+    assert_eq!(check("front").unwrap(), body("front"));
+    assert_eq!(check("a").unwrap(), body(&network(0xa1).to_string()));
+    assert_eq!(check("private").unwrap_err().status, 403);
+    assert_eq!(check(&network(0xa2).to_string()).unwrap_err().status, 404);
 }

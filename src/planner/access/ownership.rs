@@ -142,19 +142,31 @@ pub fn may_join(team: &Team, network: &Network) -> bool {
     network.team.as_ref() == Some(&team.name) || team.has(&Grant::Network(network.name.clone()))
 }
 
+/// Returns the networks that the team may join, by ID.
+pub fn joinable_networks<'a>(cluster: &'a Cluster, team: &Team) -> Vec<&'a Arc<Network>> {
+    let mut all: Vec<_> = cluster.networks_of(&team.name).collect();
+    for grant in &team.grants {
+        if let Grant::Network(name) = grant {
+            all.extend(cluster.network_named(Realm::DEFAULT, name));
+        }
+    }
+    all.sort_by_key(|network| network.id);
+    all.dedup_by_key(|network| network.id);
+    all
+}
+
 /// Resolves an ID, a name or an ID prefix to a network that the team may join.
 pub fn network<'a>(
     cluster: &'a Cluster,
     team: &Team,
-    reference: &'a str,
+    reference: &str,
 ) -> Result<&'a Arc<Network>, ApiError> {
+    let exact = called(cluster, reference).filter(|network| may_join(team, network));
     let by_prefix = || {
-        let found = cluster.networks_by_prefix(reference);
-        sole(found.filter(|it| !reference.is_empty() && may_join(team, it)))
+        let joinable = joinable_networks(cluster, team).into_iter();
+        sole(joinable.filter(|network| is_prefix(reference, network.id)))
     };
-    let found = called(cluster, reference)
-        .or_else(by_prefix)
-        .filter(|it| may_join(team, it));
+    let found = exact.or_else(by_prefix);
     found.ok_or_else(|| ApiError::not_found(format!("network {reference} not found")))
 }
 
@@ -164,18 +176,25 @@ pub fn service<'a>(
     team: &Team,
     reference: &str,
 ) -> Result<&'a Arc<Service>, ApiError> {
-    let is_own = |it: &&Arc<Service>| it.team.as_ref() == Some(&team.name);
     let by_id = reference.parse().ok().and_then(|id| cluster.service(id));
+    let mut exact = by_id.into_iter().chain(cluster.service_named(reference));
+    let exact = exact.find(|service| service.team.as_ref() == Some(&team.name));
     let by_prefix = || {
-        let own = cluster.services().filter(is_own);
-        sole(own.filter(|it| it.id.to_string().starts_with(reference)))
+        let own = cluster.services_of(&team.name);
+        sole(own.filter(|service| is_prefix(reference, service.id)))
     };
-    let found = by_id
-        .or_else(|| cluster.service_named(reference))
-        .or_else(by_prefix);
-    found
-        .filter(is_own)
-        .ok_or_else(|| ApiError::not_found(format!("service {reference} not found")))
+    let found = exact.or_else(by_prefix);
+    found.ok_or_else(|| ApiError::not_found(format!("service {reference} not found")))
+}
+
+/// Returns the team's secrets or configs, without those that a rotation has retired.
+pub fn files<'a>(
+    cluster: &'a Cluster,
+    team: &TeamName,
+    kind: Kind,
+) -> impl Iterator<Item = &'a Arc<ServiceFile>> + use<'a> {
+    let own = cluster.files_of(team);
+    own.filter(move |file| file.kind == kind && !file.is_retired)
 }
 
 /// Resolves an ID, a name or an ID prefix to one of the team's secrets or configs.
@@ -185,18 +204,19 @@ pub fn file<'a>(
     kind: Kind,
     reference: &str,
 ) -> Result<&'a Arc<ServiceFile>, ApiError> {
-    let is_own = |it: &&Arc<ServiceFile>| it.kind == kind && it.team.as_ref() == Some(&team.name);
     let by_id = reference.parse().ok().and_then(|id| cluster.file(id));
+    let mut exact = by_id.into_iter().chain(cluster.file_named(kind, reference));
+    let exact = exact.find(|file| file.kind == kind && file.team.as_ref() == Some(&team.name));
     let by_prefix = || {
-        let own = cluster.files_of_kind(kind).filter(is_own);
-        sole(own.filter(|it| it.id.to_string().starts_with(reference)))
+        let own = files(cluster, &team.name, kind);
+        sole(own.filter(|file| is_prefix(reference, file.id)))
     };
-    let found = by_id
-        .or_else(|| cluster.file_named(kind, reference))
-        .or_else(by_prefix);
-    found
-        .filter(is_own)
-        .ok_or_else(|| ApiError::not_found(format!("{kind} {reference} not found")))
+    let found = exact.or_else(by_prefix);
+    found.ok_or_else(|| ApiError::not_found(format!("{kind} {reference} not found")))
+}
+
+fn is_prefix(reference: &str, id: impl ToString) -> bool {
+    !reference.is_empty() && id.to_string().starts_with(reference)
 }
 
 /// Returns true if a volume is the team's. An anonymous one is for as long as one of its containers mounts it.

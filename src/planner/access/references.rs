@@ -50,6 +50,7 @@ pub fn check_references(
     {
         check_endpoint(view, team, network, endpoint)?;
     }
+    use_network_ids(view, team, body);
     use_container_ids(view, team, &mut body["HostConfig"], source)
 }
 
@@ -72,13 +73,15 @@ pub(super) fn check_endpoint(
             found.team.as_ref() == Some(&team.name)
         }
         Err(missing) => {
-            return Err(called(view.cluster, network).map_or(missing, |other| {
-                needs_grant(
-                    team,
-                    format!("the network {network}"),
-                    &Grant::Network(other.name.clone()),
-                )
-            }));
+            let Some(other) = called(view.cluster, network) else {
+                return Err(missing);
+            };
+            // The grant has the network's name, which an ID must not reveal.
+            let grant = Grant::Network(other.name.clone());
+            if other.name != network && !team.withdrawn.contains(&grant) {
+                return Err(missing);
+            }
+            return Err(needs_grant(team, format!("the network {network}"), &grant));
         }
     };
     let mut addresses = members(&endpoint["IPAMConfig"])
@@ -90,6 +93,24 @@ pub(super) fn check_endpoint(
             "a fixed address (IPAMConfig, MacAddress) in a shared network",
         )),
         false => Ok(()),
+    }
+}
+
+/// Replaces the ID prefixes of networks by full IDs. The scheduler would resolve them in the whole cluster.
+fn use_network_ids(view: &View<'_>, team: &Team, body: &mut Value) {
+    let full_id = |reference: &str| {
+        let network = ownership::network(view.cluster, team, reference).ok()?;
+        (network.name != reference).then(|| network.id.to_string())
+    };
+    if let Some(mode) = body.pointer_mut("/HostConfig/NetworkMode")
+        && let Some(id) = full_id(text(mode))
+    {
+        *mode = id.into();
+    }
+    if let Some(Value::Object(endpoints)) = body.pointer_mut("/NetworkingConfig/EndpointsConfig") {
+        for (reference, endpoint) in std::mem::take(endpoints) {
+            endpoints.insert(full_id(&reference).unwrap_or(reference), endpoint);
+        }
     }
 }
 
