@@ -108,13 +108,9 @@ fn is_rollback(exchange: &Exchange) -> Result<bool, ApiError> {
 }
 
 pub(super) fn task(proxy: &Proxy, team: &Team, exchange: &mut Exchange) -> Result<(), ApiError> {
-    let own = |view: &View<'_>| {
-        let task = find_task(view, exchange.name()).ok()?;
-        (view.cluster.service(task.service)?.team.as_ref() == Some(&team.name))
-            .then(|| task.id.to_string())
-    };
-    let missing = || ApiError::not_found(format!("task {} not found", exchange.name()));
-    exchange.route.name = proxy.manager.view(own).ok_or_else(missing)?;
+    let own =
+        |view: &View<'_>| find_task(view, Some(&team.name), exchange.name()).map(|task| task.id);
+    exchange.route.name = proxy.manager.view(own)?.to_string();
     Ok(())
 }
 

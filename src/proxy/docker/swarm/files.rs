@@ -13,6 +13,7 @@ use api_compat::swarm::filter::{Object, Objects};
 use api_compat::swarm::responses::{self, Meta};
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::ServiceFile;
+use flotilla_planner::access::ownership;
 use flotilla_state::Cluster;
 use http::StatusCode;
 
@@ -61,11 +62,11 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
     let wanted = Objects::parse(&filters, accepted)?;
     let cluster = proxy.manager.cluster();
     let mut items = Vec::new();
-    let caller = exchange.peer.caller;
-    for known in cluster
-        .files_of_kind(kind)
-        .filter(|it| caller.sees(it.team.as_ref()))
-    {
+    let visible: Vec<_> = match &exchange.peer.caller.team {
+        Some(team) => ownership::files(&cluster, team, kind).collect(),
+        None => cluster.files_of_kind(kind).collect(),
+    };
+    for known in visible {
         let is_wanted = wanted.matches(&Object {
             id: &known.id.to_string(),
             name: &known.name,
@@ -138,6 +139,10 @@ pub(super) fn named(
     kind: Kind,
     reference: &str,
 ) -> Result<Arc<ServiceFile>, ApiError> {
+    let by_id = reference.parse().ok().and_then(|id| cluster.file(id));
+    if let Some(file) = by_id.filter(|file| file.kind == kind && !file.is_retired) {
+        return Ok(Arc::clone(file));
+    }
     let all: Vec<_> = cluster.files_of_kind(kind).collect();
     find(&kind.to_string(), reference, all.into_iter()).cloned()
 }

@@ -8,16 +8,17 @@ use api_compat::protocol::filters::{self, Filters};
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::service_spec::ServiceSpec;
-use flotilla_model::{NodeId, Service, ServiceId, Slot, Task};
+use flotilla_model::{NodeId, Service, ServiceId, Slot, Task, Team, TeamName};
+use flotilla_planner::access::ownership;
 use flotilla_planner::view::{View, services};
 use http::StatusCode;
 
 use super::lookup::{Named, find};
 use super::nodes;
 use super::render::{self, TaskSpecs};
-use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
+use crate::{Proxy, access};
 
 impl Named for &Arc<Service> {
     fn id(&self) -> String {
@@ -71,18 +72,20 @@ impl Waiting {
 pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
     let query = exchange.query()?;
     let filters = Filters::parse(query.text("filters"))?;
+    let team = access::team_of(proxy, &exchange.peer.caller)?;
+    let owner = exchange.peer.caller.team.as_ref();
     let body = match exchange.route.operation {
         Operation::ServiceList => {
             let wanted = filter::Services::parse(&filters)?;
             let with_status = query.bool("status");
             proxy
                 .services
-                .services(&proxy.manager, &wanted, with_status)
+                .services(&proxy.manager, owner, &wanted, with_status)
         }
-        Operation::TaskList => tasks(proxy, &filters)?,
+        Operation::TaskList => tasks(proxy, team.as_deref(), &filters)?,
         Operation::TaskInspect => {
             let found = proxy.manager.view(|view| {
-                let task = find_task(view, exchange.name())?;
+                let task = find_task(view, owner, exchange.name())?;
                 Ok::<_, ApiError>(Arc::new(task.clone()))
             });
             let task = found?;
@@ -117,25 +120,44 @@ pub(crate) fn find_service<'a>(
     find("service", reference, all.into_iter())
 }
 
-/// Finds a task by ID, name, or ID prefix. One that is only remembered for its log is found by its ID, which
-/// `docker service logs` looks up for each line.
-pub(crate) fn find_task<'a>(view: &View<'a>, reference: &str) -> Result<&'a Task, ApiError> {
-    let found = find("task", reference, all_tasks(view)).map(|found| &**found.task);
+/// Finds a task by ID, name, or ID prefix, among those of a team if one is given. One that is only remembered for its
+/// log is found by its ID, which `docker service logs` looks up for each line.
+pub(crate) fn find_task<'a>(
+    view: &View<'a>,
+    team: Option<&TeamName>,
+    reference: &str,
+) -> Result<&'a Task, ApiError> {
+    let cluster = view.cluster;
+    let named = all_tasks(view, team).into_iter().map(|task| NamedTask {
+        name: name_of(view, task),
+        task,
+    });
+    let named: Vec<_> = named.collect();
+    let found = find("task", reference, named.into_iter()).map(|found| &**found.task);
     found.or_else(|error| {
-        let mut failed = view.cluster.failed_tasks().map(|it| &it.task);
+        let is_visible = |task: &Task| {
+            let service = cluster.service(task.service);
+            team.is_none() || service.is_some_and(|service| service.team.as_ref() == team)
+        };
+        let mut failed = cluster.failed_tasks().map(|failed| &failed.task);
         failed
-            .find(|task| task.id.to_string() == reference)
+            .find(|task| is_visible(task) && task.id.to_string() == reference)
             .ok_or(error)
     })
 }
 
-fn all_tasks<'a>(view: &View<'a>) -> impl Iterator<Item = NamedTask<'a>> + Clone {
-    let all: Vec<_> = view.cluster.tasks().collect();
-    let named = all.into_iter().map(|task| NamedTask {
-        name: name_of(view, task),
-        task,
-    });
-    named.collect::<Vec<_>>().into_iter()
+/// Returns the tasks of a team, or those of the whole cluster.
+fn all_tasks<'a>(view: &View<'a>, team: Option<&TeamName>) -> Vec<&'a Arc<Task>> {
+    let cluster = view.cluster;
+    match team {
+        Some(team) => {
+            let services = cluster.services_of(team);
+            services
+                .flat_map(|service| cluster.tasks_of(service.id))
+                .collect()
+        }
+        None => cluster.tasks().collect(),
+    }
 }
 
 fn name_of(view: &View<'_>, task: &Task) -> String {
@@ -148,10 +170,10 @@ fn name_of(view: &View<'_>, task: &Task) -> String {
     format!("{service}.{slot}.{}", task.id)
 }
 
-fn tasks(proxy: &Proxy, filters: &Filters) -> Result<String, ApiError> {
+fn tasks(proxy: &Proxy, team: Option<&Team>, filters: &Filters) -> Result<String, ApiError> {
     filters.validate(filters::TASKS)?;
     let filters = with_node_ids(proxy, filters)?;
-    let found = proxy.manager.view(|view| matching(view, &filters))?;
+    let found = proxy.manager.view(|view| matching(view, team, &filters))?;
     // Outside `view`, because the scheduler takes its own.
     let waiting = Waiting::of(proxy, found.iter());
     let rendered = proxy.manager.view(|view| {
@@ -164,8 +186,12 @@ fn tasks(proxy: &Proxy, filters: &Filters) -> Result<String, ApiError> {
     Ok(format!("[{}]", rendered.join(",")))
 }
 
-fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiError> {
-    let filters = with_service_ids(view, filters)?;
+fn matching(
+    view: &View<'_>,
+    team: Option<&Team>,
+    filters: &Filters,
+) -> Result<Vec<Arc<Task>>, ApiError> {
+    let filters = with_service_ids(view, team, filters)?;
     let wanted = filter::Tasks::parse(&filters)?;
     // Tasks of one spec have the same labels.
     let mut labels: BTreeMap<(String, u64), BTreeMap<String, String>> = BTreeMap::new();
@@ -174,7 +200,7 @@ fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiErr
         .filter_map(|id| id.parse().ok())
         .collect();
     let all: Vec<_> = match services.is_empty() {
-        true => view.cluster.tasks().collect(),
+        true => all_tasks(view, team.map(|team| &team.name)),
         false => services
             .iter()
             .flat_map(|id| view.cluster.tasks_of(*id))
@@ -212,9 +238,17 @@ fn labels_of(spec: ServiceSpec) -> BTreeMap<String, String> {
 }
 
 /// Resolves the services of the filters to IDs.
-fn with_service_ids(view: &View<'_>, filters: &Filters) -> Result<Filters, ApiError> {
-    resolved(filters, "service", |service| {
-        Ok(find_service(view, service)?.id.to_string())
+fn with_service_ids(
+    view: &View<'_>,
+    team: Option<&Team>,
+    filters: &Filters,
+) -> Result<Filters, ApiError> {
+    resolved(filters, "service", |reference| {
+        let service = match team {
+            Some(team) => ownership::service(view.cluster, team, reference)?,
+            None => find_service(view, reference)?,
+        };
+        Ok(service.id.to_string())
     })
 }
 

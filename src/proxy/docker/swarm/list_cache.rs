@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_compat::swarm::filter;
 use flotilla_control::Manager;
-use flotilla_model::{NodeId, Service, ServiceId};
+use flotilla_model::{NodeId, Service, ServiceId, TeamName};
 use flotilla_planner::view::View;
 use flotilla_state::{Cluster, changes};
 use parking_lot::Mutex;
@@ -40,20 +40,30 @@ struct Item {
 }
 
 impl ListCache {
-    /// Renders the services that match the filters.
+    /// Renders the services that match the filters. A team's are not cached, because an update of the cache renders
+    /// those of all owners.
     pub(super) fn services(
         &self,
         manager: &Manager,
+        team: Option<&TeamName>,
         wanted: &filter::Services,
         with_status: bool,
     ) -> String {
+        if let Some(team) = team {
+            let items: Vec<_> = manager.view(|view| {
+                let own = view.cluster.services_of(team);
+                own.map(|service| Item::of(view, service, with_status))
+                    .collect()
+            });
+            return matching(items.iter(), wanted);
+        }
         let cached = match with_status {
             true => &self.with_status,
             false => &self.plain,
         };
         let mut cached = cached.lock();
         manager.view(|view| cached.update(view, with_status));
-        cached.matching(wanted)
+        matching(cached.items.values(), wanted)
     }
 }
 
@@ -79,23 +89,25 @@ impl CachedList {
         }
         self.seen = Arc::clone(view.cluster);
     }
+}
 
-    fn matching(&self, wanted: &filter::Services) -> String {
-        let is_wanted = |item: &&Item| {
-            let facts = item.facts.as_ref();
-            facts.is_none_or(|(labels, mode)| {
-                wanted.matches(&filter::Service {
-                    id: &item.id,
-                    name: &item.name,
-                    labels,
-                    mode,
-                })
+fn matching<'a>(items: impl Iterator<Item = &'a Item>, wanted: &filter::Services) -> String {
+    let is_wanted = |item: &&Item| {
+        let facts = item.facts.as_ref();
+        facts.is_none_or(|(labels, mode)| {
+            wanted.matches(&filter::Service {
+                id: &item.id,
+                name: &item.name,
+                labels,
+                mode,
             })
-        };
-        let texts = self.items.values().filter(is_wanted);
-        let texts: Vec<_> = texts.map(|item| item.text.as_str()).collect();
-        format!("[{}]", texts.join(","))
-    }
+        })
+    };
+    let texts: Vec<_> = items
+        .filter(is_wanted)
+        .map(|item| item.text.as_str())
+        .collect();
+    format!("[{}]", texts.join(","))
 }
 
 impl Item {

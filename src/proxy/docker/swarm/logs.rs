@@ -119,7 +119,7 @@ fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Selection, bool), ApiEr
     let name = exchange.name();
     let (selection, spec) = match exchange.route.operation {
         Operation::TaskLogs => {
-            let task = find_task(view, name)?;
+            let task = find_task(view, exchange.peer.caller.team.as_ref(), name)?;
             let selection = Selection {
                 service: task.service,
                 task: Some(task.id),
