@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::Counts;
+use flotilla_model::inventory::tag_name;
 use flotilla_model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
     Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot,
@@ -58,6 +59,8 @@ pub(super) struct Index {
     pub(super) service_addresses: OrdMap<(NetworkId, Ipv4Addr), ServiceId>,
     /// The services whose current or previous spec refers to a network.
     pub(super) service_networks: OrdSet<(NetworkId, ServiceId)>,
+    /// Services by the image tag of their current spec.
+    pub(super) service_tags: OrdSet<(String, ServiceId)>,
     by_slot: OrdSet<(ServiceId, Slot, TaskId)>,
     /// The number of a service's live tasks on each node.
     live_tasks: OrdMap<(ServiceId, NodeId), u32>,
@@ -300,6 +303,29 @@ impl Index {
     }
 
     pub(super) fn add_service(&mut self, service: &Service) {
+        self.add_service_fields(service);
+        self.service_tags.extend(tag_entry(service));
+    }
+
+    pub(super) fn remove_service(&mut self, service: &Service) {
+        self.remove_service_fields(service);
+        if let Some(entry) = tag_entry(service) {
+            self.service_tags.remove(&entry);
+        }
+    }
+
+    /// Replaces a service. Most changes leave its spec alone, which is then not parsed.
+    pub(super) fn replace_service(&mut self, old: &Service, new: &Service) {
+        if old.spec.text == new.spec.text {
+            self.remove_service_fields(old);
+            self.add_service_fields(new);
+        } else {
+            self.remove_service(old);
+            self.add_service(new);
+        }
+    }
+
+    fn add_service_fields(&mut self, service: &Service) {
         self.own(service.team.as_ref(), || Object::Service(service.id));
         let id = || service.id;
         self.service_names.insert(service.name.clone(), id());
@@ -315,7 +341,7 @@ impl Index {
             .extend(referenced_networks(service).map(|network| (network, service.id)));
     }
 
-    pub(super) fn remove_service(&mut self, service: &Service) {
+    fn remove_service_fields(&mut self, service: &Service) {
         self.disown(service.team.as_ref(), || Object::Service(service.id));
         self.service_names.remove(&service.name);
         for port in published(service) {
@@ -430,6 +456,12 @@ pub(super) fn published(service: &Service) -> impl Iterator<Item = &ServicePort>
     specs
         .flat_map(|spec| &spec.ports)
         .filter(|port| port.published != 0)
+}
+
+/// Returns a service's entry in the index of tags, unless its image is an ID or has a digest.
+fn tag_entry(service: &Service) -> Option<(String, ServiceId)> {
+    let spec = service.spec.read().ok()?;
+    Some((tag_name(&spec.task.container.image)?, service.id))
 }
 
 /// Skips zero counts.

@@ -105,6 +105,14 @@ impl Cluster {
             .filter_map(|(_, id)| self.services.get(id))
     }
 
+    /// Returns the services whose current spec has this image tag, such as `busybox:latest`.
+    pub fn services_with_tag<'a>(&'a self, tag: &'a str) -> impl Iterator<Item = &'a Arc<Service>> {
+        let first = (tag.to_owned(), ServiceId::from_number(0));
+        let from = self.index.service_tags.range(first..);
+        from.take_while(move |(of, _)| of == tag)
+            .filter_map(|(_, id)| self.service(*id))
+    }
+
     /// Returns one of the services behind an ingress port.
     pub fn service_at(&self, protocol: Protocol, port: u16) -> Option<&Arc<Service>> {
         self.services_at(protocol, port).next()
@@ -459,14 +467,15 @@ pub(super) fn remove_service(cluster: &mut Cluster, id: ServiceId) -> Change {
 /// Inserts or replaces a service. All such changes must go through here to keep the index consistent.
 pub(super) fn put_service(cluster: &mut Cluster, service: Service) {
     let service = Arc::new(service);
-    if let Some(old) = cluster.services.insert(service.id, Arc::clone(&service)) {
-        cluster.index.remove_service(&old);
-        if old.spec.version != service.spec.version {
-            keep_old_spec(cluster, &old);
-            forget_old_specs(cluster, old.id);
-        }
+    let Some(old) = cluster.services.insert(service.id, Arc::clone(&service)) else {
+        cluster.index.add_service(&service);
+        return;
+    };
+    cluster.index.replace_service(&old, &service);
+    if old.spec.version != service.spec.version {
+        keep_old_spec(cluster, &old);
+        forget_old_specs(cluster, old.id);
     }
-    cluster.index.add_service(&service);
 }
 
 /// Changes a service, if it still exists.

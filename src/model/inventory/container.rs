@@ -22,7 +22,7 @@ use super::list_item::{
     ingress, is_image, joined, label_hashes, link_names, overlay_memberships, own_names, published,
     volumes,
 };
-use super::{NodeInfo, RunState, superseded};
+use super::{NodeInfo, RunState, superseded, tag_name};
 use crate::generic::GenericRequests;
 use crate::{BadId, ContainerId, NetworkId, Protocol, PublishedPort, RequestId, Resources};
 
@@ -190,6 +190,8 @@ pub struct Container {
     pub(super) labels: Box<[u64]>,
     /// [`image_hash`] of the image it was created from.
     pub(super) image: u64,
+    /// [`image_hash`] of the tag it was created from, or of an empty text if that was an ID or a digest.
+    pub(super) tag: u64,
     status: ContainerStatus,
     /// The engine's status text, used while the time of its start or end is unknown.
     status_text: Box<str>,
@@ -203,7 +205,7 @@ pub(super) fn label_hash(key: &str, value: Option<&str>) -> u64 {
     hasher.finish()
 }
 
-/// Returns the index key of an image: the hash of its ID.
+/// Returns the index key of an image: the hash of its ID, or of a tag.
 pub(super) fn image_hash(id: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     id.hash(&mut hasher);
@@ -296,6 +298,7 @@ impl Container {
             is_of_another_cluster: cluster.is_some() && !is_managed,
             labels: label_hashes(&head, host.name.as_str()),
             image: image_hash(&head.image_id),
+            tag: image_hash(&tag_name(&head.image).unwrap_or_default()),
             status_text: if status.since() == Age::Never {
                 "".into()
             } else {

@@ -75,6 +75,8 @@ pub struct Inventory {
     /// Names from links, each with the linked container. The name begins with the linking one's.
     links: BTreeSet<(Box<str>, ContainerId)>,
     labels: HashMap<u64, BTreeSet<ContainerId>>,
+    /// The number of containers created from each tag, by its hash.
+    tags: HashMap<u64, usize>,
     totals: BTreeMap<NodeId, NodeTotals>,
     /// The switches of overlay networks, which are not among the containers.
     pub switches: Switches,
@@ -198,6 +200,12 @@ impl Inventory {
                 }
             }
         }
+        if let Some(count) = self.tags.get_mut(&container.tag) {
+            *count -= 1;
+            if *count == 0 {
+                self.tags.remove(&container.tag);
+            }
+        }
         if let Some(totals) = self.totals.get_mut(&container.host.id) {
             totals.drop(&container);
         }
@@ -235,6 +243,7 @@ impl Inventory {
         for hash in &container.labels {
             self.labels.entry(*hash).or_default().insert(id);
         }
+        *self.tags.entry(container.tag).or_default() += 1;
         self.totals
             .entry(container.host.id)
             .or_default()
@@ -411,6 +420,16 @@ impl Inventory {
             .and_then(|images| images.get(&image_hash(image)))
             .copied()
             .unwrap_or_default()
+    }
+
+    /// Returns true if a container was created from this tag, such as `busybox:latest`, besides those in `except`. They
+    /// must be distinct containers of this inventory.
+    pub fn is_tag_used(&self, tag: &str, except: &[Arc<Container>]) -> bool {
+        let tag = image_hash(tag);
+        let excepted = except.iter().filter(|container| container.tag == tag);
+        self.tags
+            .get(&tag)
+            .is_some_and(|users| *users > excepted.count())
     }
 
     /// Returns the containers of `node` that were created from the image with this ID.

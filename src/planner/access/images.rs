@@ -8,10 +8,10 @@ use api_compat::images::reference::{ImageRef, is_id_prefix};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::files::paths::below;
 use flotilla_model::inventory::{Image, tag_name};
-use flotilla_model::{Grant, Team};
+use flotilla_model::{Grant, Team, TeamName};
 use flotilla_state::Cluster;
 
-use super::ownership::team_of;
+use super::ownership::containers_of;
 use super::{expect_grant, needs_grant, refusal};
 use crate::view::View;
 
@@ -135,21 +135,11 @@ pub fn check_own_tag(view: &View<'_>, team: &Team, name: &str) -> Result<(), Api
 
 /// Returns true if a container or service of another owner was created from a tag.
 pub fn is_used_by_others(view: &View<'_>, team: &Team, tag: &str) -> bool {
-    let is_tag = |name: &str| tag_name(name).is_some_and(|it| it == tag);
-    let owner = Some(&team.name);
-    let mut services = view
-        .cluster
-        .services()
-        .filter(|it| it.team.as_ref() != owner);
-    let mut containers = view
-        .inventory
-        .containers()
-        .filter(|it| team_of(view.cluster, it) != owner);
-    services.any(|it| {
-        it.spec
-            .read()
-            .is_ok_and(|spec| is_tag(&spec.task.container.image))
-    }) || containers.any(|it| it.image().is_some_and(|(name, _)| is_tag(&name)))
+    let mut services = view.cluster.services_with_tag(tag);
+    services.any(|service| service.team.as_ref() != Some(&team.name))
+        || view
+            .inventory
+            .is_tag_used(tag, &containers_of(view, &team.name))
 }
 
 /// Returns true for `NODE/IMAGE`, which may resolve to any image of that node.
@@ -160,7 +150,15 @@ fn names_a_node(view: &View<'_>, reference: &str) -> bool {
 }
 
 fn is_in_any_namespace(cluster: &Cluster, image: &ImageRef) -> bool {
-    cluster.teams().any(|team| is_in_namespace(team, image))
+    let name = image.familiar_name();
+    let first = name
+        .split_once('/')
+        .and_then(|(first, _)| first.parse::<TeamName>().ok());
+    first.is_some_and(|first| {
+        cluster
+            .team(&first)
+            .is_ok_and(|team| is_in_namespace(team, image))
+    })
 }
 
 pub(super) fn is_in_namespace(team: &Team, image: &ImageRef) -> bool {

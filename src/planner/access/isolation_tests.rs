@@ -1,11 +1,11 @@
 //! Other owners' objects do not change what a team gets.
 
-use flotilla_model::{ContainerId, Team};
+use flotilla_model::{ContainerId, ServiceId, Team};
 use flotilla_state::Command;
 use serde_json::{Value, json};
 
 use super::container::Source;
-use super::{check_references, ownership};
+use super::{check_references, images, ownership};
 use crate::view::testing::{CLUSTER, World, network, owner, reservation};
 
 fn shop() -> Team {
@@ -100,4 +100,36 @@ fn a_create_gets_full_network_ids_and_reveals_no_names() {
     assert_eq!(check("a").unwrap(), body(&network(0xa1).to_string()));
     assert_eq!(check("private").unwrap_err().status, 403);
     assert_eq!(check(&network(0xa2).to_string()).unwrap_err().status, 404);
+}
+
+#[test]
+fn a_tag_is_shared_while_another_owner_uses_it() {
+    let mut world = World::with_teams(1);
+    world.starts_for(
+        "shop",
+        1,
+        1,
+        "own",
+        json!({"Image": "own", "ImageID": "sha256:1"}),
+    );
+    world.starts_for(
+        "shop",
+        1,
+        2,
+        "first",
+        json!({"Image": "both:1", "ImageID": "sha256:2"}),
+    );
+    let foreign = json!({"Image": "docker.io/library/both:1", "ImageID": "sha256:2"});
+    let foreign = world.starts_for("blog", 1, 3, "second", foreign);
+    world.adds_service_for("shop", 1, &spec("own", "own"));
+    world.adds_service_for("", 2, &spec("tool", "tool"));
+    let shared = |world: &World| {
+        let tags = ["own:latest", "both:1", "both:2", "tool:latest"];
+        tags.map(|tag| world.view(|view| images::is_used_by_others(view, &shop(), tag)))
+    };
+    assert_eq!(shared(&world), [false, true, false, true]);
+    world.inventory.remove(&foreign.id);
+    let service = ServiceId::from_number(2);
+    world.apply(Command::RemoveService { service });
+    assert_eq!(shared(&world), [false; 4]);
 }
