@@ -320,6 +320,11 @@ impl<'a> Row<'a> {
         }
     }
 
+    /// Returns the tags and the digests.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.tags.keys().chain(&self.digests).map(String::as_str)
+    }
+
     fn remove_tag(&mut self, tag: &str) {
         self.has_stale_tag |= self.tags.remove(tag).is_some();
     }

@@ -11,7 +11,7 @@ use flotilla_model::inventory::{Image, tag_name};
 use flotilla_model::{Grant, Team, TeamName};
 use flotilla_state::Cluster;
 
-use super::ownership::containers_of;
+use super::ownership::{containers_of, sole};
 use super::{expect_grant, needs_grant, refusal};
 use crate::view::View;
 
@@ -44,16 +44,43 @@ pub fn may_use(view: &View<'_>, team: &Team, reference: &str) -> bool {
         .nodes()
         .filter_map(|node| node.images.find(reference))
         .collect();
-    let has_usable_name = |image: &Image| {
-        let mut names = image.tags.iter().chain(&image.digests);
-        names.any(|name| may_use_name(view.cluster, team, name))
-    };
     let usable: BTreeSet<_> = found
         .iter()
-        .filter(|it| has_usable_name(it))
+        .filter(|image| has_usable_name(view.cluster, team, image))
         .map(|it| &it.id)
         .collect();
     !found.is_empty() && found.iter().all(|image| usable.contains(&image.id))
+}
+
+/// Resolves a name or an ID prefix among the images that the team may use. Returns a reference that no node can take
+/// for another image.
+pub fn resolve(view: &View<'_>, team: &Team, reference: &str) -> Option<String> {
+    if may_use(view, team, reference) {
+        return Some(reference.to_owned());
+    }
+    if !is_id_prefix(reference) {
+        return None;
+    }
+    let nodes = || view.inventory.nodes();
+    if let Ok(name) = ImageRef::parse(reference).map(ImageRef::looked_up)
+        && may_use_name(view.cluster, team, &name)
+        && nodes().any(|node| node.images.named(&name).is_some())
+    {
+        return Some(name);
+    }
+    let prefix = format!("sha256:{}", reference.trim_start_matches("sha256:"));
+    let all = nodes().flat_map(|node| node.images.all());
+    let usable = all.filter(|image| {
+        image.id.starts_with(&prefix) && has_usable_name(view.cluster, team, image)
+    });
+    let ids: BTreeSet<_> = usable.map(|image| &image.id).collect();
+    sole(ids.into_iter()).cloned()
+}
+
+/// Returns true if the team may use one of an image's tags or digests.
+pub fn has_usable_name(cluster: &Cluster, team: &Team, image: &Image) -> bool {
+    let mut names = image.tags.iter().chain(&image.digests);
+    names.any(|name| may_use_name(cluster, team, name))
 }
 
 /// Fails if a registry's permission to read this name does not entitle the team to the cluster's image of that name.

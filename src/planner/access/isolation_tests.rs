@@ -1,11 +1,12 @@
 //! Other owners' objects do not change what a team gets.
 
+use api_compat::protocol::route::Operation;
 use flotilla_model::{ContainerId, ServiceId, Team};
-use flotilla_state::Command;
+use flotilla_state::{Command, TeamStep};
 use serde_json::{Value, json};
 
 use super::container::Source;
-use super::{check_references, images, ownership};
+use super::{check_references, images, ownership, visibility};
 use crate::view::testing::{CLUSTER, World, network, owner, reservation};
 
 fn shop() -> Team {
@@ -132,4 +133,49 @@ fn a_tag_is_shared_while_another_owner_uses_it() {
     let service = ServiceId::from_number(2);
     world.apply(Command::RemoveService { service });
     assert_eq!(shared(&world), [false; 4]);
+}
+
+fn limited(world: &World, operation: Operation, mut response: Value) -> Value {
+    world.view(|view| visibility::limit(view, &shop(), operation, &mut response));
+    response
+}
+
+#[test]
+fn an_image_id_prefix_is_resolved_among_usable_images() {
+    let mut world = World::with_teams(1);
+    world.lists_images(1, "a1=shop/a:1 a2=blog/a:1 b1=shop/b:1 b2=shop/b:2");
+    for (reference, expected) in [
+        ("shop/a:1", Some("shop/a:1")),
+        ("blog/a:1", None),
+        ("a", Some("sha256:a1")),
+        ("a1", Some("a1")),
+        ("a2", None),
+        ("b", None),
+    ] {
+        let found = world.view(|view| images::resolve(view, &shop(), reference));
+        assert_eq!(found.as_deref(), expected, "{reference}");
+    }
+}
+
+#[test]
+fn an_image_has_the_teams_containers_and_the_digests_of_its_tags() {
+    let mut world = World::with_teams(1);
+    let step = TeamStep::Pulled(shop().name, "nginx:1".to_owned());
+    world.apply(Command::StepTeam { step });
+    for (team, number) in [("shop", 1), ("blog", 2)] {
+        world.starts_for(
+            team,
+            1,
+            number,
+            team,
+            json!({"Image": "nginx:1", "ImageID": "sha256:1"}),
+        );
+    }
+    let [own, foreign] =
+        ["nginx", "blog/a"].map(|name| format!("{name}@sha256:{}", "0".repeat(64)));
+    let list = json!([{"Id": "sha256:1", "RepoTags": ["nginx:1", "blog/a:1"], "RepoDigests": [own, foreign], "Containers": 2}]);
+    assert_eq!(
+        limited(&world, Operation::ImageList, list),
+        json!([{"Id": "sha256:1", "RepoTags": ["nginx:1"], "RepoDigests": [own], "Containers": 1}])
+    );
 }

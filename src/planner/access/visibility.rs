@@ -1,14 +1,17 @@
 //! Limits responses and events to what a team may see.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::images::reference::ImageRef;
 use api_compat::networks::list::is_builtin;
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use api_compat::system::event::Event;
-use flotilla_model::{Realm, Team};
+use flotilla_model::{Grant, Realm, Team};
 use flotilla_state::Cluster;
 use serde_json::{Value, json};
 
-use super::schema::text;
+use super::schema::{int, text};
 use super::{images, ownership};
 use crate::view::View;
 
@@ -21,7 +24,10 @@ pub fn limit(view: &View<'_>, team: &Team, operation: Operation, response: &mut 
         Operation::TaskList => retain(response, |it| has_service(&it["ServiceID"])),
         Operation::NetworkList => retain(response, |it| limit_network(view.cluster, team, it)),
         Operation::NetworkInspect => drop(limit_network(view.cluster, team, response)),
-        Operation::ImageList => retain(response, |it| limit_image(view.cluster, team, it)),
+        Operation::ImageList => {
+            retain(response, |image| limit_image(view.cluster, team, image));
+            count_own_containers(view, team, response);
+        }
         Operation::ImageInspect => drop(limit_image(view.cluster, team, response)),
         Operation::VolumeList => {
             if let Some(volumes) = response.get_mut("Volumes") {
@@ -79,16 +85,48 @@ fn limit_network(cluster: &Cluster, team: &Team, network: &mut Value) -> bool {
     )
 }
 
-/// Hides the names that the team may not use. Returns false if it may not see the image.
+/// Hides the names that the team may not use, except the digests in the repositories of its tags. Returns false if it
+/// may not see the image.
 fn limit_image(cluster: &Cluster, team: &Team, image: &mut Value) -> bool {
-    let mut is_visible = team.has(&flotilla_model::Grant::Builds);
-    for field in ["RepoTags", "RepoDigests"] {
-        if let Some(names) = image.get_mut(field).and_then(Value::as_array_mut) {
-            names.retain(|name| images::may_use_name(cluster, team, text(name)));
-            is_visible |= !names.is_empty();
-        }
+    let repository = |name: &Value| {
+        ImageRef::parse(text(name))
+            .ok()
+            .map(|name| name.repository())
+    };
+    let is_usable = |name: &Value| images::may_use_name(cluster, team, text(name));
+    let mut repositories = BTreeSet::new();
+    if let Some(Value::Array(tags)) = image.get_mut("RepoTags") {
+        tags.retain(is_usable);
+        repositories.extend(tags.iter().filter_map(repository));
+    }
+    let mut is_visible = team.has(&Grant::Builds) || !repositories.is_empty();
+    if let Some(Value::Array(digests)) = image.get_mut("RepoDigests") {
+        digests.retain(|digest| {
+            is_usable(digest) || repository(digest).is_some_and(|name| repositories.contains(&name))
+        });
+        is_visible |= !digests.is_empty();
     }
     is_visible
+}
+
+/// Replaces the numbers of containers in a list of images by the team's. -1 means that they were not counted.
+fn count_own_containers(view: &View<'_>, team: &Team, list: &mut Value) {
+    let rows = list.as_array_mut().into_iter().flatten();
+    let used: Vec<_> = rows.filter(|row| int(&row["Containers"]) > 0).collect();
+    if used.is_empty() {
+        return;
+    }
+    let ids = view.image_ids();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for container in ownership::containers_of(view, &team.name) {
+        if let Some((_, id)) = container.image() {
+            *counts.entry(ids.shown(&id).to_owned()).or_default() += 1;
+        }
+    }
+    for row in used {
+        let count = counts.get(ids.shown(text(&row["Id"]))).copied();
+        row["Containers"] = count.unwrap_or_default().into();
+    }
 }
 
 fn retain(list: &mut Value, is_kept: impl FnMut(&mut Value) -> bool) {

@@ -54,7 +54,8 @@ pub(super) async fn create(
     proxy
         .manager
         .view(|view| check_references(view, team, &mut body, source))?;
-    images::expect_usable(proxy, team, body["Image"].as_str().unwrap_or_default()).await?;
+    let image = images::usable(proxy, team, body["Image"].as_str().unwrap_or_default()).await?;
+    body["Image"] = image.into();
     let body = body.to_string();
     withdrawn::check(proxy, team, shared_with(body.as_bytes())).await?;
     set_body(exchange, body);

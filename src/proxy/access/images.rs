@@ -2,13 +2,14 @@
 
 use api_compat::images::reference::{ImageRef, is_id_prefix};
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::Filters;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Grant, Team};
 use flotilla_planner::access::images::{
-    check_own_tag, check_pull, in_allowed_registry, is_used_by_others, may_use, may_use_name,
+    check_own_tag, check_pull, in_allowed_registry, is_used_by_others, may_use_name, resolve,
 };
 use flotilla_planner::access::{builder, refusal};
 use flotilla_state::TeamStep;
@@ -28,23 +29,42 @@ pub(super) fn expect_builds(team: &Team) -> Result<(), ApiError> {
         .ok_or_else(|| builder::missing(team))
 }
 
-/// Fails as if the image did not exist, unless the team may use it. Clients then pull it.
-pub(super) async fn expect_usable(
+/// Returns the reference to pass on. Fails as if the image did not exist, unless the team may use it. Clients then pull
+/// it.
+pub(super) async fn usable(
     proxy: &Proxy,
     team: &Team,
     reference: &str,
-) -> Result<(), ApiError> {
+) -> Result<String, ApiError> {
     if is_id_prefix(reference) {
         discover(proxy, reference).await;
     }
-    let is_usable = || proxy.manager.view(|view| may_use(view, team, reference));
+    let find = || proxy.manager.view(|view| resolve(view, team, reference));
     // The team may just have pulled it through another manager.
-    if !is_usable() && !proxy.manager.core.is_alone() {
+    if find().is_none() && !proxy.manager.core.is_alone() {
         drop(crate::failover::leader::catch_up(proxy).await);
     }
-    is_usable()
-        .then_some(())
-        .ok_or_else(|| no_such_image(reference))
+    find().ok_or_else(|| no_such_image(reference))
+}
+
+/// Confines the filters of a list that name images.
+pub(super) async fn list(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    let mut query = exchange.query()?;
+    let mut filters = Filters::parse(query.text("filters"))?;
+    for key in ["before", "since"] {
+        let references: Vec<_> = filters.get(key).map(str::to_owned).collect();
+        filters.remove(key);
+        for reference in references {
+            let reference = usable(proxy, team, &reference).await?;
+            filters.add(key, &reference);
+            query.set("filters", &filters.to_json());
+        }
+    }
+    set_query(exchange, &query)
 }
 
 /// Confines a request that names images in the cluster.
@@ -60,8 +80,8 @@ pub(super) async fn existing(
             let names: Vec<_> = query.all("names").map(with_tag).collect();
             query.remove("names");
             for name in &names {
-                expect_usable(proxy, team, name).await?;
-                query.add("names", name);
+                let name = usable(proxy, team, name).await?;
+                query.add("names", &name);
             }
             set_query(exchange, &query)?;
             if exchange.route.operation == Operation::ImageSaveMany {
@@ -71,16 +91,17 @@ pub(super) async fn existing(
         }
         Operation::ImagePush => {
             let name = one_image(team, exchange.name(), &query)?;
-            return expect_usable(proxy, team, &name.familiar()).await;
+            return usable(proxy, team, &name.familiar()).await.map(drop);
         }
         Operation::ImageTag => own_tag(&joined(query.text("repo"), query.text("tag")))?,
         Operation::ImageRemove => {
-            expect_usable(proxy, team, &exchange.route.name).await?;
+            usable(proxy, team, &exchange.route.name).await?;
             return own_tag(exchange.name());
         }
         _ => {}
     }
-    expect_usable(proxy, team, &exchange.route.name).await
+    exchange.route.name = usable(proxy, team, &exchange.route.name).await?;
+    Ok(())
 }
 
 /// Confines a pull. Responds itself if the pull could move a tag that others use.

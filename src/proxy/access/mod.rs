@@ -126,7 +126,6 @@ async fn confine(
         | O::NodeList
         | O::NodeInspect
         | O::ContainerList
-        | O::ImageList
         | O::NetworkList
         | O::VolumeList
         | O::ServiceList
@@ -178,6 +177,7 @@ async fn confine(
             containers::check_exec(proxy, team, exchange.name()).await?
         }
         O::Commit => containers::commit(proxy, team, exchange).await?,
+        O::ImageList => images::list(proxy, team, exchange).await?,
         O::ImageCreate => return images::pull(proxy, team, exchange).await,
         O::DistributionInspect => return images::distribution(proxy, team, exchange).await,
         O::ImageInspect

@@ -9,17 +9,19 @@ use api_compat::images::list::{self as image_list, BuildTime, ImageQuery, Resolv
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
+use flotilla_model::Grant;
+use flotilla_planner::access::images::may_use_name;
 use flotilla_runtime::clock;
 use futures_util::future::join_all;
 use http::StatusCode;
 
 use super::resolution;
 use super::rows::{Listed, chosen, known, render, unfiltered};
-use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Missing, Part};
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{engines_query, with_query};
+use crate::{Proxy, access};
 
 /// Timeout for fetching data that the inventory lacks.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,6 +90,11 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .manager
         .view(|view| (Arc::clone(view.cluster), view.image_ids()));
     let mut rows = image_list::merge(&sources, &known(&cluster, &ids));
+    if let Some(team) = access::team_of(proxy, &exchange.peer.caller)?
+        && !team.has(&Grant::Builds)
+    {
+        rows.retain(|row| row.names().any(|name| may_use_name(&cluster, &team, name)));
+    }
     fetch_exact_times(&hosts, &mut rows, &resolved).await;
     let manager = &proxy.manager;
     let rows = manager.view(|view| chosen(view, &ids, rows, &wanted, &resolved));
