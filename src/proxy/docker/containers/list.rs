@@ -11,28 +11,34 @@ use api_compat::containers::list_filter::{ListQuery, Resolved};
 use api_compat::containers::list_item::Order;
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, superseded, tag_name};
-use flotilla_model::{ContainerId, NodeId};
-use flotilla_planner::access::ownership::team_of;
+use flotilla_model::{ContainerId, NodeId, Team};
+use flotilla_planner::access::images::resolve as resolve_usable;
+use flotilla_planner::access::ownership::{self, team_of};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
+use futures_util::future::join_all;
 use http::StatusCode;
 use http::header::USER_AGENT;
 
 use super::list_item::{Size, hides_qualified_names, with_bare_name, with_label, with_size};
 use super::status::ListContext;
-use crate::Proxy;
 use crate::docker::build::builders;
 use crate::docker::{images, projects};
 use crate::forward::exchange::Exchange;
-use crate::forward::fan_out;
 use crate::forward::reply::{self, Outcome};
+use crate::forward::{fan_out, with_query};
+use crate::{Proxy, access};
 
 /// Timeout for the engines to measure their containers.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most container IDs in the filter of one request to an engine.
+const MAX_IDS_PER_REQUEST: usize = 200;
 
 /// Lists containers.
 pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -47,18 +53,12 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let down = proxy.fleet.lost();
     let mut context = context(proxy, &down);
     let team = exchange.peer.caller.team.as_ref();
-    let limit = query.limit;
-    if team.is_some() {
-        query.limit = limit.map(|_| usize::MAX);
-    }
-    let mut selected = select(proxy, &query, &context, !down.is_empty())?;
+    let mut selected = match access::team_of(proxy, &exchange.peer.caller)? {
+        Some(team) => select_own(proxy, &team, &query, &context)?,
+        None => select(proxy, &query, &context, !down.is_empty())?,
+    };
     if query.compose_project().is_some() {
         drop_replaced(&mut selected, &proxy.manager.cluster());
-    }
-    if team.is_some() {
-        let cluster = proxy.manager.cluster();
-        selected.retain(|container| team_of(&cluster, container) == team);
-        selected.truncate(limit.unwrap_or(usize::MAX));
     }
     if !down.is_empty() {
         let nodes = selected
@@ -76,7 +76,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         }
     }
     let sizes = if query.size {
-        sizes(proxy, &selected, exchange.version).await
+        sizes(proxy, &selected, team.is_some(), exchange.version).await
     } else {
         BTreeMap::new()
     };
@@ -227,7 +227,7 @@ fn select(
         let others = inventory.newest(limit, running, |container| !running || !lost(container));
         return Ok(moving.chain(others).take(limit).collect());
     }
-    let resolved = resolve(proxy, query)?;
+    let resolved = resolve(proxy, None, query)?;
     let mut scratch = Vec::new();
     let mut wanted =
         |container: &Container| context.matches(container, query, &resolved, &mut scratch);
@@ -246,6 +246,27 @@ fn select(
     };
     let others = candidates.into_iter().filter(|container| wanted(container));
     Ok(moving.into_iter().chain(others).take(limit).collect())
+}
+
+/// Returns the matching containers of a team, newest first.
+fn select_own(
+    proxy: &Proxy,
+    team: &Team,
+    query: &ListQuery,
+    context: &ListContext,
+) -> Result<Vec<Arc<Container>>, ApiError> {
+    let resolved = resolve(proxy, Some(team), query)?;
+    let cluster = proxy.manager.cluster();
+    let moving = context
+        .moving()
+        .filter(|container| team_of(&cluster, container) == Some(&team.name));
+    let listed = proxy
+        .manager
+        .view(|view| ownership::containers_of(view, &team.name));
+    let mut scratch = Vec::new();
+    let all = moving.cloned().chain(listed);
+    let wanted = all.filter(|container| context.matches(container, query, &resolved, &mut scratch));
+    Ok(wanted.take(query.limit.unwrap_or(usize::MAX)).collect())
 }
 
 /// Returns the containers that an `id` filter with full IDs names.
@@ -267,24 +288,33 @@ fn by_id(proxy: &Proxy, query: &ListQuery) -> Option<Vec<Arc<Container>>> {
     Some(found)
 }
 
-/// Looks up the objects that the filters name.
-fn resolve(proxy: &Proxy, query: &ListQuery) -> Result<Resolved, ApiError> {
+/// Looks up the objects that the filters name, among those of a team if one is given.
+fn resolve(proxy: &Proxy, team: Option<&Team>, query: &ListQuery) -> Result<Resolved, ApiError> {
     let place = |reference: Option<&str>| {
         let Some(reference) = reference else {
             return Ok(None);
         };
-        let (_, container) = proxy.container(reference)?;
+        let container = match team {
+            Some(team) => proxy
+                .manager
+                .view(|view| ownership::listed_container(view, &team.name, reference))?,
+            None => proxy.container(reference)?.1,
+        };
         let id = container.alias().unwrap_or(container.id).to_string();
         Ok::<_, ApiError>(Some(Order::of(container.created_nanos, &id).into_owned()))
     };
     let mut images = BTreeSet::new();
-    for name in query.ancestors() {
-        match images::resolve(proxy, name) {
+    let usable = |name: &str| match team {
+        Some(team) => proxy.manager.view(|view| resolve_usable(view, team, name)),
+        None => Some(name.to_owned()),
+    };
+    for name in query.ancestors().filter_map(usable) {
+        match images::resolve(proxy, &name) {
             Some(image) => images.extend(image.ids.iter().cloned()),
             // Nodes that are down may have had the image.
             None => images.extend(proxy.fleet.hosts().values().filter_map(|host| {
                 let known = host.images();
-                known.find(name).map(|image| image.id.clone())
+                known.find(&name).map(|image| image.id.clone())
             })),
         }
     }
@@ -311,20 +341,44 @@ fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
     (own == *id && resolved.id != own).then(|| resolved.id.clone())
 }
 
+/// Fetches the sizes of containers. Engines measure all that they have, unless `only_selected` is set.
 async fn sizes(
     proxy: &Proxy,
     selected: &[Arc<Container>],
+    only_selected: bool,
     version: ApiVersion,
 ) -> BTreeMap<ContainerId, Size> {
-    let nodes: BTreeSet<NodeId> = selected.iter().map(|container| container.host.id).collect();
-    let hosts = nodes
-        .iter()
-        .filter_map(|node| proxy.fleet.host(node))
-        .collect();
-    let call = EngineCall::get("/containers/json?all=1&size=1").at(version);
-    let parts = fan_out::send(hosts, &call, SIZE_TIMEOUT).await;
+    let mut by_node: BTreeMap<NodeId, Vec<ContainerId>> = BTreeMap::new();
+    for container in selected {
+        by_node
+            .entry(container.host.id)
+            .or_default()
+            .push(container.id);
+    }
+    let mut calls = Vec::new();
+    for (node, ids) in by_node {
+        let Some(host) = proxy.fleet.host(&node) else {
+            continue;
+        };
+        let targets: Vec<_> = if only_selected {
+            ids.chunks(MAX_IDS_PER_REQUEST).map(sizes_target).collect()
+        } else {
+            vec![sizes_target(&[])]
+        };
+        for target in targets {
+            calls.push((Arc::clone(&host), EngineCall::get(target).at(version)));
+        }
+    }
+    let mut pending = Vec::new();
+    for (host, call) in &calls {
+        pending.push(fan_out::send(vec![Arc::clone(host)], call, SIZE_TIMEOUT));
+    }
+    let parts = join_all(pending)
+        .await
+        .into_iter()
+        .flat_map(|parts| parts.0);
     let mut sizes = BTreeMap::new();
-    for reply in parts.0.into_iter().filter_map(|part| part.response.ok()) {
+    for reply in parts.filter_map(|part| part.response.ok()) {
         for size in serde_json::from_slice::<Vec<Size>>(&reply.body).unwrap_or_default() {
             if let Ok(id) = size.id.parse() {
                 sizes.insert(id, size);
@@ -332,4 +386,19 @@ async fn sizes(
         }
     }
     sizes
+}
+
+/// Returns the request target that lists these containers with their sizes, or all if there are none.
+fn sizes_target(ids: &[ContainerId]) -> String {
+    let mut query = Query::default();
+    query.set("all", "1");
+    query.set("size", "1");
+    if !ids.is_empty() {
+        let mut filters = Filters::default();
+        for id in ids {
+            filters.add("id", &id.to_string());
+        }
+        query.set("filters", &filters.to_json());
+    }
+    with_query("/containers/json".to_owned(), &query.encode())
 }
