@@ -5,6 +5,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::Counts;
 use flotilla_model::inventory::tag_name;
@@ -31,6 +32,8 @@ pub(super) struct Index {
     pub(super) names: OrdMap<Arc<Name>, NameHolder>,
     pub(super) volume_users: OrdMap<Name, u32>,
     pub(super) protected_volumes: OrdSet<Name>,
+    /// Volumes by Compose project.
+    pub(super) volume_groups: OrdSet<(String, Name)>,
     volumes_by_node: OrdSet<(NodeId, Name)>,
     /// The number of placements on each node that join a network.
     network_users: OrdMap<(NetworkId, NodeId), u32>,
@@ -149,6 +152,9 @@ impl Index {
         let name = Name::volume(volume.realm, &volume.spec.name);
         let places = volume.location.nodes().map(|node| (node, name.clone()));
         self.volumes_by_node.extend(places);
+        if let Some(group) = group_of(volume) {
+            self.volume_groups.insert((group.clone(), name.clone()));
+        }
         if volume.is_protected() {
             self.protected_volumes.insert(name);
         }
@@ -160,6 +166,9 @@ impl Index {
         });
         let name = Name::volume(volume.realm, &volume.spec.name);
         self.protected_volumes.remove(&name);
+        if let Some(group) = group_of(volume) {
+            self.volume_groups.remove(&(group.clone(), name.clone()));
+        }
         for node in volume.location.nodes() {
             self.volumes_by_node.remove(&(node, name.clone()));
         }
@@ -462,6 +471,10 @@ pub(super) fn published(service: &Service) -> impl Iterator<Item = &ServicePort>
 fn tag_entry(service: &Service) -> Option<(String, ServiceId)> {
     let spec = service.spec.read().ok()?;
     Some((tag_name(&spec.task.container.image)?, service.id))
+}
+
+fn group_of(volume: &Volume) -> Option<&String> {
+    volume.spec.labels.as_ref()?.get(COMPOSE_PROJECT)
 }
 
 /// Skips zero counts.

@@ -526,6 +526,14 @@ impl Cluster {
             .filter_map(|(_, id)| self.networks.get(id))
     }
 
+    /// Returns the volumes of a Compose project.
+    pub fn volumes_of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a Arc<Volume>> {
+        let first = (group.to_owned(), Name::volume(Realm::DEFAULT, ""));
+        let from = self.index.volume_groups.range(first..);
+        from.take_while(move |(of, _)| of == group)
+            .filter_map(|(_, name)| self.volumes.get(name))
+    }
+
     /// Returns the number of placements that join a network.
     pub fn network_users(&self, id: NetworkId) -> u32 {
         self.index.network_users(id).map(|(_, users)| users).sum()

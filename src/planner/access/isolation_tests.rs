@@ -1,12 +1,12 @@
 //! Other owners' objects do not change what a team gets.
 
 use api_compat::protocol::route::Operation;
-use flotilla_model::{ContainerId, ServiceId, Team};
+use flotilla_model::{ContainerId, ServiceId, Team, VolumeSpec};
 use flotilla_state::{Command, TeamStep};
 use serde_json::{Value, json};
 
 use super::container::Source;
-use super::{check_references, images, ownership, visibility};
+use super::{check_references, images, ownership, projects, visibility};
 use crate::view::testing::{CLUSTER, World, network, owner, reservation};
 
 fn shop() -> Team {
@@ -178,4 +178,32 @@ fn an_image_has_the_teams_containers_and_the_digests_of_its_tags() {
         limited(&world, Operation::ImageList, list),
         json!([{"Id": "sha256:1", "RepoTags": ["nginx:1"], "RepoDigests": [own], "Containers": 1}])
     );
+}
+
+#[test]
+fn foreign_volumes_and_unmanaged_networks_keep_a_project() {
+    let mut world = World::with_teams(1);
+    let label = "com.docker.compose.project";
+    for team in ["shop", "blog"] {
+        let mut spec = VolumeSpec::plain(team);
+        spec.labels = Some([(label.to_owned(), team.to_owned())].into());
+        world.adds_volume_for(team, spec, None);
+    }
+    let volumes = json!([{"Name": "data", "Labels": {label: "old"}}, {"Name": "ab".repeat(32), "Labels": {label: "gone"}}]);
+    world.lists_volumes(1, &volumes);
+    world.lists_networks(
+        1,
+        &json!([{"Id": "a1", "Name": "net", "Labels": {label: "direct"}}]),
+    );
+    for (project, is_free) in [
+        ("shop", true),
+        ("new", true),
+        ("gone", true),
+        ("blog", false),
+        ("old", false),
+        ("direct", false),
+    ] {
+        let checked = world.view(|view| projects::check_project(view, &shop(), project));
+        assert_eq!(checked.is_ok(), is_free, "{project}");
+    }
 }

@@ -5,14 +5,16 @@
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{Team, TeamName};
+use flotilla_model::{Realm, Team, TeamName};
+use flotilla_state::superseded::is_superseded_volume;
 
 use super::assignment::stack_in;
 use super::ownership::{is_foreign, team_of};
 use super::refusal;
 use crate::view::View;
+use crate::view::volumes::{has_volume, is_anonymous};
 
-/// Fails if others have containers or networks in a Compose project.
+/// Fails if others have containers, networks or volumes in a Compose project.
 pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), ApiError> {
     let containers = view
         .inventory
@@ -22,6 +24,11 @@ pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), 
         .iter()
         .any(|it| is_foreign(view.cluster, Some(&team.name), it))
         || networks.any(|it| !super::ownership::may_join(team, it))
+        || view
+            .inventory
+            .nodes()
+            .any(|node| node.networks.has_group(project))
+        || has_foreign_volume(view, &team.name, project)
     {
         let remedy = "it has another owner, so choose another with `docker compose -p NAME`";
         return Err(refusal(
@@ -31,6 +38,24 @@ pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), 
         ));
     }
     Ok(())
+}
+
+/// An anonymous volume does not count, because it has no owner once its container is gone.
+fn has_foreign_volume(view: &View<'_>, team: &TeamName, project: &str) -> bool {
+    let is_foreign = |name: &str| {
+        let record = view.cluster.volume(Realm::DEFAULT, name);
+        !is_anonymous(name) && record.is_none_or(|record| record.team.as_ref() != Some(team))
+    };
+    let mut recorded = view.cluster.volumes_of_group(project);
+    recorded.any(|volume| is_foreign(&volume.spec.name))
+        || view.inventory.nodes().any(|node| {
+            let id = node.info.id;
+            node.volumes.of_group(project).any(|name| {
+                is_foreign(name)
+                    && has_volume(view, id, name)
+                    && !is_superseded_volume(view.cluster, id, name)
+            })
+        })
 }
 
 /// Fails if others have services in the stack of a spec.

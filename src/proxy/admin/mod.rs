@@ -284,7 +284,7 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     let (create, count) = (create.to_string(), request.count.unwrap_or(1));
     let mut corrected = Vec::new();
     let (mut body, _) = parse_body(create.as_bytes(), None, &mut corrected)?;
-    let create = read_create(proxy, &mut body, ApiVersion::MAX).await?;
+    let create = read_create(proxy, None, &mut body, ApiVersion::MAX).await?;
     let core = &proxy.manager.core;
     let id = RequestId::from_bytes(clock::random_bytes());
     let input = CreateInput {

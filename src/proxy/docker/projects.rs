@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::Host;
-use flotilla_model::NodeId;
+use flotilla_model::{NodeId, TeamName};
 use flotilla_planner::view::ProjectHome;
 
 use crate::Proxy;
@@ -14,8 +14,14 @@ use crate::server::node_sockets;
 
 /// Rejects a request about a project that exists on several nodes. This stops Compose in time: it looks for a project's
 /// containers before it changes any, and labels everything that it creates.
-pub(crate) fn check_single_project(proxy: &Proxy, project: Option<&str>) -> Result<(), ApiError> {
-    let Some(project) = project.filter(|_| proxy.fleet.only().is_none()) else {
+///
+/// Such a project is never a team's. A team does not see it, and its creates are refused earlier.
+pub(crate) fn check_single_project(
+    proxy: &Proxy,
+    team: Option<&TeamName>,
+    project: Option<&str>,
+) -> Result<(), ApiError> {
+    let Some(project) = project.filter(|_| team.is_none() && proxy.fleet.only().is_none()) else {
         return Ok(());
     };
     match proxy.manager.view(|view| view.project_home(project)) {

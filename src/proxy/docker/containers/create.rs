@@ -7,6 +7,7 @@ use api_compat::extensions::{label_warnings, labels};
 use api_compat::json::edit::{Edit, quote};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
+use flotilla_model::TeamName;
 use flotilla_planner::access::ownership;
 use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
@@ -40,7 +41,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return Err(nodes::no_node_error(proxy));
     }
     builders::commit_tags(proxy).await;
-    let request = read_create(proxy, &mut body, exchange.version).await?;
+    let team = exchange.peer.caller.team.as_ref();
+    let request = read_create(proxy, team, &mut body, exchange.version).await?;
     let wanted = &request.wanted;
     // The engine looks up the image first: a missing image is an error that the client can act on.
     if !name.is_empty() && proxy.manager.core.image(&wanted.image).is_some() {
@@ -116,6 +118,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 /// Gathers the scheduler's input for a create or its dry run. Commits nothing.
 pub(crate) async fn read_create<'a>(
     proxy: &Proxy,
+    team: Option<&TeamName>,
     body: &mut Body<'a>,
     version: ApiVersion,
 ) -> Result<CreateRequest<'a>, ApiError> {
@@ -131,7 +134,7 @@ pub(crate) async fn read_create<'a>(
     };
     let mut labelled = wanted.labels.iter();
     let project = labelled.find(|(label, _)| label == labels::COMPOSE_PROJECT);
-    projects::check_single_project(proxy, project.map(|(_, project)| &**project))?;
+    projects::check_single_project(proxy, team, project.map(|(_, project)| &**project))?;
     let is_single_node = proxy.fleet.only().is_some();
     proxy
         .manager

@@ -46,13 +46,13 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut query = ListQuery::parse(&exchange.query()?)?;
     let rescheduler = &proxy.manager.rescheduler;
     rescheduler.add_new_ids(query.filters_mut(), "id");
-    projects::check_single_project(proxy, query.compose_project())?;
+    let team = exchange.peer.caller.team.as_ref();
+    projects::check_single_project(proxy, team, query.compose_project())?;
     if query.ancestors().next().is_some() {
         builders::commit_tags(proxy).await;
     }
     let down = proxy.fleet.lost();
     let mut context = context(proxy, &down);
-    let team = exchange.peer.caller.team.as_ref();
     let mut selected = match access::team_of(proxy, &exchange.peer.caller)? {
         Some(team) => select_own(proxy, &team, &query, &context)?,
         None => select(proxy, &query, &context, !down.is_empty())?,

@@ -56,7 +56,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let create = Create::read(&body)?;
     let managers = manager.core.manager_addresses();
     let place = manager.view(|view| new_network::place(view, &managers, &create, is_overlay))?;
-    projects::check_single_project(proxy, create.label(labels::COMPOSE_PROJECT))?;
+    let team = exchange.peer.caller.team.as_ref();
+    projects::check_single_project(proxy, team, create.label(labels::COMPOSE_PROJECT))?;
     let new = manager.view(|view| new_network::record(view, &create, place, &body))?;
     let request = exchange.attempt.request;
     let created = manager

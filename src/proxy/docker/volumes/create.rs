@@ -62,7 +62,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     check_supported(&wanted)?;
     let labels = wanted.labels.as_ref();
     let project = labels.and_then(|labels| labels.get(COMPOSE_PROJECT));
-    projects::check_single_project(proxy, project.map(String::as_str))?;
+    let team = exchange.peer.caller.team.as_ref();
+    projects::check_single_project(proxy, team, project.map(String::as_str))?;
     let manager = &proxy.manager;
     let caller = &exchange.peer.caller;
     let resolved = manager
