@@ -10,11 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api_compat::extensions::labels::project_in;
 use api_compat::protocol::filters::Filters;
 use api_compat::protocol::route::Operation;
+use flotilla_model::Team;
+use flotilla_planner::access::ownership::{may_join, owns_volume};
+use flotilla_planner::access::projects::check_project;
 use flotilla_planner::scheduler::Shared;
-use flotilla_planner::view::called;
+use flotilla_planner::view::{View, called};
 
-use crate::Proxy;
 use crate::forward::exchange::Exchange;
+use crate::{Proxy, access};
 
 /// Maximum number of objects tracked per client.
 const MAX_OBJECTS: usize = 64;
@@ -45,13 +48,13 @@ impl Lookups {
     }
 }
 
-/// Records the objects that a request looks up.
+/// Records the objects that a request looks up. A team's lookups of other owners' objects and projects do not count.
 pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
     let network = |name: &str| {
         let cluster = proxy.manager.cluster();
         Some(Shared::Network(called(&cluster, name)?.id))
     };
-    let (group, shared) = match exchange.route.operation {
+    let (mut group, mut shared) = match exchange.route.operation {
         Operation::ContainerList => (
             filters(exchange).and_then(|all| project_in(&all).map(str::to_owned)),
             None,
@@ -64,6 +67,15 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
         Operation::VolumeInspect => (None, Some(Shared::Volume(exchange.name().to_owned()))),
         _ => return,
     };
+    let Ok(team) = access::team_of(proxy, &exchange.peer.caller) else {
+        return;
+    };
+    if let Some(team) = team {
+        proxy.manager.view(|view| {
+            group.take_if(|project| check_project(view, &team, project).is_err());
+            shared.take_if(|shared| !may_use(view, &team, shared));
+        });
+    }
     let mut history = exchange
         .peer
         .lookups
@@ -80,6 +92,16 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
         for shared in &history.shared {
             proxy.manager.core.record_lookup(group, shared.clone());
         }
+    }
+}
+
+fn may_use(view: &View<'_>, team: &Team, shared: &Shared) -> bool {
+    match shared {
+        Shared::Network(id) => view
+            .cluster
+            .network(*id)
+            .is_some_and(|network| may_join(team, network)),
+        Shared::Volume(name) => owns_volume(view, &team.name, name),
     }
 }
 
