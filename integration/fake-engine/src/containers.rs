@@ -71,7 +71,7 @@ pub struct Container {
     pub auto_remove: bool,
     /// The name of its restart policy.
     pub restart: String,
-    /// True if it was stopped on request, so that it does not restart with the engine.
+    /// True if it was stopped on request, so that only the policy `always` restarts it with the engine.
     pub(super) stopped: bool,
     pub(super) created_nanos: i64,
     /// Its phase.
@@ -344,8 +344,9 @@ impl Engine {
     pub fn start_all(&self) -> Vec<String> {
         self.lock().recreate_default_bridge();
         let starts = |container: &&Container| {
-            let is_kept_up = ["always", "unless-stopped"].contains(&container.restart.as_str());
-            is_kept_up && container.phase == Phase::Exited && !container.stopped
+            let is_kept_up = container.restart == "always"
+                || (container.restart == "unless-stopped" && !container.stopped);
+            is_kept_up && container.phase == Phase::Exited
         };
         let mut all = self.containers();
         all.sort_by_key(|container| container.created_nanos);
