@@ -281,9 +281,10 @@ pub(super) fn inspect(container: &Container, networks: &BTreeMap<String, Network
     let bridge = bridge.filter(|_| up);
     let in_bridge = |text: &dyn Fn(&Network) -> String| bridge.map(text).unwrap_or_default();
     let if_up = |text: String| if up { text } else { String::new() };
+    // Small numbers would give the IDs of other containers.
     let (sandbox, layer) = (
-        id(container.number, container.number ^ 1),
-        id(container.number, container.number ^ 2),
+        id(container.number, u64::MAX - 4),
+        id(container.number, u64::MAX - 5),
     );
     let exposed = set(container.exposed.iter()).map(|ports| format!("\"ExposedPorts\":{ports},"));
     let exposed = exposed.unwrap_or_default();
