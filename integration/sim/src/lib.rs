@@ -25,6 +25,7 @@ mod focus;
 mod fuzz;
 mod history;
 mod host;
+mod isolation;
 mod keepers;
 mod lineage;
 mod link;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use flotilla_model::{Node, NodeId, NodeStatus, Placement, Volume, VolumeLocation, VolumeOrigin};
 use flotilla_state::{Cause, Cluster, Tombstone, audit, cancelled_moves, deferred, stray_volumes};
 
+use crate::isolation;
+
 /// Describes the changes, one per line.
 pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     let mut lines = Vec::new();
@@ -244,6 +246,7 @@ fn changed(before: &Placement, now: &Placement) -> Vec<String> {
 pub(super) fn violations(before: &Cluster, now: &Cluster) -> Vec<String> {
     let mut violations: Vec<_> = audit(now).iter().map(ToString::to_string).collect();
     violations.extend(overcommitted(before, now));
+    violations.extend(isolation::ports::violations(before, now));
     violations
 }
 
