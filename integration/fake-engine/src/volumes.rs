@@ -72,7 +72,7 @@ impl Engine {
     }
 
     /// Creates a volume, or returns the existing one with that name.
-    pub(super) fn create_volume(&self, body: &Value) -> String {
+    pub fn create_volume(&self, body: &Value) -> String {
         let mut state = self.lock();
         let given = |value: &Value| value.is_object().then(|| pairs(value));
         let wanted = Volume {

@@ -114,6 +114,8 @@ pub(super) struct ContainerOptions {
     pub(super) auto_remove: bool,
     /// Restart with the engine, and reschedule if the node is lost.
     pub(super) restarts: bool,
+    /// With `restarts`: restart with the engine even after a stop.
+    pub(super) restarts_always: bool,
     /// Never run two instances at once.
     pub(super) exclusive: bool,
     /// Reschedule from a lost node even if its volumes stay behind.
@@ -131,12 +133,17 @@ pub(super) struct ContainerOptions {
     pub(super) volumes: Vec<String>,
     /// The host ports to publish; 0 requests an ephemeral port.
     pub(super) ports: Vec<u16>,
+    /// Further labels.
+    pub(super) labels: Vec<(&'static str, String)>,
 }
 
 impl ContainerOptions {
     /// Returns the body of the create request.
     fn body(&self) -> Value {
         let mut labels = json!({});
+        for (name, value) in &self.labels {
+            labels[*name] = json!(value);
+        }
         if self.gpus > 0 {
             labels["com.flotilla.resource.gpu"] = json!(self.gpus.to_string());
         }
@@ -147,10 +154,12 @@ impl ContainerOptions {
             labels["com.flotilla.exclusive"] = json!("true");
         }
         let endpoints = self.joined().map(|name| (name.clone(), json!({})));
-        let restart = if self.restarts {
-            "unless-stopped"
-        } else {
+        let restart = if !self.restarts {
             "no"
+        } else if self.restarts_always {
+            "always"
+        } else {
+            "unless-stopped"
         };
         let binds = self.volumes.iter().map(|name| format!("{name}:/{name}"));
         let ports = self.ports.iter().enumerate().map(|(index, port)| {

@@ -36,8 +36,8 @@
 //! | `begin create web`, `begin as admin create web` | does not wait for the response; `&` joins simultaneous requests |
 //!
 //! Container options: `sleep=2`, `cpus=1`, `gpus=2` (each engine has 4), `net=front`, `vol=data`, `port=8080` or
-//! `port=any`, `image=it:1`, `rm`, `restart` (the policy `unless-stopped`), `exclusive`, and `leaves-data` (reschedule
-//! from a lost node without the volumes).
+//! `port=any`, `image=it:1`, `rm`, `restart` (the policy `unless-stopped`), `always` (that policy), `project=shop`,
+//! `exclusive`, and `leaves-data` (reschedule from a lost node without the volumes).
 //!
 //! Service options:
 //!
@@ -56,6 +56,7 @@
 //! | `keepers` | runs a keeper in each keeper's container from now on |
 //! | `node-rm n1`, `node-add n1` | removes a node by force, or adds it |
 //! | `network-on n1 back` | creates an unmanaged network directly on an engine |
+//! | `volume-on n1 data` | creates an unmanaged volume directly on an engine |
 //! | `build n1 it:1` | creates a new image with this tag directly on an engine |
 //! | `outdate-switches n1` | marks an engine's switches as an earlier release; the manager notices at its next start |
 //! | `over-ssh n1` | makes new connections to a host behave like those of an ssh endpoint |
@@ -95,6 +96,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_runtime::clock;
 use futures_util::future::LocalBoxFuture;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -413,6 +415,10 @@ impl Runner {
                     .create_network(&json!({ "Name": name }));
                 created.map_err(|(_, reason)| reason)?;
             }
+            ["volume-on", host, name] => {
+                let engine = &self.host(host)?.engine;
+                engine.create_volume(&json!({ "Name": name }));
+            }
             ["outdate-switches", host] => self.host(host)?.engine.outdate_switches(),
             ["build", host, tag] => {
                 let number = world.steps.taken();
@@ -581,10 +587,12 @@ fn read_option(options: &mut ContainerOptions, option: &str) -> Option<()> {
         Some(("image", text)) => options.image = Some(text.to_owned()),
         Some(("net", text)) => options.networks.push(text.to_owned()),
         Some(("vol", text)) => options.volumes.push(text.to_owned()),
+        Some(("project", text)) => options.labels.push((COMPOSE_PROJECT, text.to_owned())),
         Some(("port", "any")) => options.ports.push(0),
         Some(("port", text)) => options.ports.push(text.parse().ok()?),
         None if option == "rm" => options.auto_remove = true,
         None if option == "restart" => options.restarts = true,
+        None if option == "always" => (options.restarts, options.restarts_always) = (true, true),
         None if option == "exclusive" => options.exclusive = true,
         None if option == "leaves-data" => options.leaves_data = true,
         _ => return None,

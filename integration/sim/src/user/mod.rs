@@ -249,6 +249,7 @@ impl User {
                 2..7 if self.is_about(Subject::Images) => Some(TAG.to_owned()),
                 _ => None,
             },
+            ..ContainerOptions::default()
         };
         let (_, created) = self.client.create(&options).await;
         if let Some(id) = created {
