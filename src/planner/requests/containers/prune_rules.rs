@@ -13,6 +13,7 @@ use api_compat::extensions::labels;
 use api_compat::protocol::filters::Filters;
 use flotilla_model::{NodeId, RequestId, TeamName};
 use flotilla_state::Cluster;
+use flotilla_state::volume_moves::waits_for_volumes;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -45,9 +46,22 @@ impl Stopped {
             || placement.is_some_and(|placement| placement.needs_fencing())
     }
 
-    /// Returns the container's team.
-    pub fn team<'a>(&self, cluster: &'a Cluster) -> Option<&'a TeamName> {
-        cluster.placement_of(self.id.parse().ok()?)?.team.as_ref()
+    /// Returns true if the container is the team's, and is not stopped only for a move.
+    pub fn is_prunable_by(&self, cluster: &Cluster, team: &TeamName) -> bool {
+        let Ok(id) = self.id.parse() else {
+            return false;
+        };
+        let replacement = || {
+            let new = cluster.replacement_of(id)?;
+            (new.container.is_some() && new.original.is_none()).then_some(new)
+        };
+        cluster
+            .placement_of(id)
+            .or_else(replacement)
+            .is_some_and(|placement| {
+                placement.team.as_ref() == Some(team)
+                    && waits_for_volumes(cluster, placement.request).is_none()
+            })
     }
 
     /// Returns the bytes that its removal frees.
@@ -87,5 +101,32 @@ mod tests {
         check(r#"{"label":["of=db"]}"#, None, false);
         check(r#"{"label!":["keep"]}"#, None, false);
         check(r#"{"label!":["keep","other"]}"#, None, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::World;
+
+    #[test]
+    fn a_team_prunes_only_its_own_containers() {
+        let mut world = World::with_teams(1);
+        world.starts_for("shop", 1, 1, "own", json!({}));
+        world.starts_for("blog", 1, 2, "foreign", json!({}));
+        let shop: TeamName = "shop".parse().expect("a name");
+        for (id, expected) in [("01", true), ("02", false), ("03", false)] {
+            let stopped = Stopped {
+                id: id.repeat(32),
+                ..Stopped::default()
+            };
+            assert_eq!(
+                stopped.is_prunable_by(&world.cluster, &shop),
+                expected,
+                "{id}"
+            );
+        }
     }
 }

@@ -27,7 +27,7 @@ pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, 
         is_unbound(volume)
             && volume.protection.hold.is_none()
             && is_selected(&volume.spec, wanted, all)
-            && !is_of_a_service(view.cluster, &volume.spec.name)
+            && !is_of_a_service(view.cluster, None, &volume.spec.name)
             && volumes::volume_holders(view, &volume.spec.name).is_empty()
     };
     let volumes = view.cluster.volumes().filter(|volume| is_wanted(volume));
@@ -49,36 +49,41 @@ pub fn of_team(
         !wanted.contains("node")
             || node.is_some_and(|node| wanted.get("node").any(|it| node.info.is(it)))
     };
-    let own = view
-        .cluster
-        .volumes()
-        .filter(|it| it.team.as_ref() == Some(team) && is_on_wanted_node(it));
-    let own = own
-        .filter(|it| is_selected(&it.spec, wanted, all) && !is_kept(view.cluster, &it.spec.name));
+    let own = view.cluster.volumes_of(team).filter(|volume| {
+        is_on_wanted_node(volume)
+            && is_selected(&volume.spec, wanted, all)
+            && !is_kept(view.cluster, Some(team), &volume.spec.name)
+    });
     Ok(own.map(|it| it.spec.name.clone()).collect())
 }
 
 /// Returns true for a volume that never counts as unused: the data of a bind mount, a protected volume, or one of a
-/// service, which may have no task at the moment.
-pub fn is_kept(cluster: &Cluster, name: &str) -> bool {
+/// service, which may have no task at the moment. For a team, only its own services count.
+pub fn is_kept(cluster: &Cluster, team: Option<&TeamName>, name: &str) -> bool {
     let record = cluster.volume(Realm::DEFAULT, name);
     Storage::of_volume(name).is_some()
         || record.is_some_and(|it| it.is_kept_in_prunes())
-        || is_of_a_service(cluster, name)
+        || is_of_a_service(cluster, team, name)
 }
 
-fn is_of_a_service(cluster: &Cluster, name: &str) -> bool {
-    let mut sources =
-        volumes_of_services(cluster, |spec| spec.contains(name) || spec.contains("{{"));
+fn is_of_a_service(cluster: &Cluster, team: Option<&TeamName>, name: &str) -> bool {
+    let mut sources = volumes_of_services(cluster, team, |spec| {
+        spec.contains(name) || spec.contains("{{")
+    });
     sources.any(|(service, source)| may_expand_to(&source, &service.name, name))
 }
 
 /// Returns the volume names in the current and previous specs of services. Only specs that pass `is_relevant` are parsed.
-fn volumes_of_services(
-    cluster: &Cluster,
+fn volumes_of_services<'a>(
+    cluster: &'a Cluster,
+    team: Option<&TeamName>,
     is_relevant: impl Fn(&str) -> bool + Copy,
-) -> impl Iterator<Item = (&Arc<Service>, String)> {
-    cluster.services().flat_map(move |service| {
+) -> impl Iterator<Item = (&'a Arc<Service>, String)> {
+    let services: Vec<_> = match team {
+        Some(team) => cluster.services_of(team).collect(),
+        None => cluster.services().collect(),
+    };
+    services.into_iter().flat_map(move |service| {
         let specs = service.previous.iter().chain([&service.spec]);
         let specs = specs.filter(move |spec| is_relevant(&spec.text));
         let mounts = specs
@@ -116,7 +121,11 @@ fn may_expand_to(source: &str, service: &str, name: &str) -> bool {
 /// Returns true if a node's engine might prune a volume that [is kept](is_kept). It knows nothing about those.
 pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bool, ApiError> {
     let all = wanted.bool_or("all", false)?;
-    if all && volumes_of_services(cluster, |_| true).next().is_some() {
+    if all
+        && volumes_of_services(cluster, None, |_| true)
+            .next()
+            .is_some()
+    {
         return Ok(true);
     }
     // The data of a volume that is held, or has yet to be installed, may be on any node.
@@ -133,7 +142,7 @@ pub fn is_pruned(cluster: &Cluster, spec: &VolumeSpec, wanted: &Filters) -> bool
         spec,
         wanted,
         matches!(wanted.bool_or("all", false), Ok(true)),
-    ) && !is_kept(cluster, &spec.name)
+    ) && !is_kept(cluster, None, &spec.name)
 }
 
 fn is_selected(spec: &VolumeSpec, wanted: &Filters, all: bool) -> bool {
@@ -190,6 +199,28 @@ mod tests {
             "named",
         );
         check(r#"{"all":["true"],"node":["host1"]}"#, "");
+    }
+
+    #[test]
+    fn only_a_teams_own_services_keep_its_volumes() {
+        let mut world = World::with_teams(1);
+        for (team, number, source) in [
+            ("shop", 1, "db-{{.Task.Slot}}"),
+            ("blog", 2, "{{.Node.ID}}"),
+        ] {
+            let mounts = json!([{"Type": "volume", "Source": source, "Target": "/data"}]);
+            let spec = json!({"Name": team, "TaskTemplate": {"ContainerSpec": {"Image": "it", "Mounts": mounts}}});
+            world.adds_service_for(team, number, &spec);
+        }
+        for (team, name) in [("shop", "db-1"), ("shop", "idle"), ("blog", "posts")] {
+            world.adds_volume_for(team, VolumeSpec::plain(name), None);
+        }
+        let wanted = Filters::parse(r#"{"all":["true"]}"#).expect("filters");
+        for (team, expected) in [("shop", "idle"), ("blog", "")] {
+            let team: TeamName = team.parse().expect("a name");
+            let found = world.view(|view| of_team(view, &team, &wanted));
+            assert_eq!(found.expect("names").join(" "), expected, "{team}");
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, NodeId};
 use flotilla_planner::requests::containers::prune_rules::{Stopped, needs_manual_prune};
 use flotilla_runtime::clock;
+use flotilla_state::Object;
 use futures_util::future::join_all;
 use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
@@ -39,10 +40,13 @@ struct Pruned {
 }
 
 /// Fails during a volume move: its containers are stopped only temporarily and must not be pruned.
-fn expect_no_volume_moves(proxy: &Proxy) -> Result<(), ApiError> {
+fn expect_no_volume_moves(proxy: &Proxy, caller: &Caller) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
-    let mut moves = cluster.volume_moves().filter(|one| one.is_open());
-    match moves.next().and_then(|one| one.volumes.first()) {
+    let moves = cluster.volume_moves().filter(|one| one.is_open());
+    let mut volumes = moves.flat_map(|one| &one.volumes);
+    match volumes
+        .find(|volume| caller.sees(cluster.owner_of(&Object::Volume(String::clone(volume)))))
+    {
         Some(volume) => Err(ApiError::conflict(format!(
             "volume {volume} is moving, and its containers are stopped temporarily: prune after the move"
         ))),
@@ -55,7 +59,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (query, caller) = (exchange.query()?, &exchange.peer.caller);
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::CONTAINER_PRUNE)?;
-    expect_no_volume_moves(proxy)?;
+    expect_no_volume_moves(proxy, caller)?;
     let path = "/containers/prune";
     let cluster = proxy.manager.cluster();
     // The container of a disk check is stopped for a moment before and after it runs.
@@ -169,7 +173,10 @@ async fn remove_stopped(
         let cluster = proxy.manager.cluster();
         if !container.is_wanted(wanted, until)
             || container.will_restart(&cluster)
-            || !caller.sees(container.team(&cluster))
+            || caller
+                .team
+                .as_ref()
+                .is_some_and(|team| !container.is_prunable_by(&cluster, team))
         {
             continue;
         }

@@ -11,7 +11,7 @@ use api_compat::json::view::{Malformed, View as Json};
 use api_compat::protocol::error::ApiError;
 use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
-use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
+use flotilla_model::{NodeId, Realm, TeamName, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::requests::volumes::prune_rules::is_kept;
 use flotilla_state::{Cluster, deferred, stray_volumes, superseded};
@@ -22,6 +22,8 @@ use super::rows::{Place, Row, Source, rows};
 /// A list request and the data to serve it.
 pub(super) struct Listing<'a> {
     pub(super) cluster: &'a Cluster,
+    /// The client's team.
+    pub(super) team: Option<&'a TeamName>,
     pub(super) wanted: &'a VolumeQuery,
     /// The lists that the nodes last sent.
     pub(super) cached: &'a NodeLists,
@@ -94,7 +96,7 @@ impl Listing<'_> {
         let is_shared = record.is_some_and(|record| record.spec.kind() == VolumeKind::Shared);
         let is_used = record.map(|record| self.is_in_use(record));
         let is_dangling_match = match self.wanted.dangling() {
-            Some(dangling) if is_kept(self.cluster, &volume.name) => !dangling,
+            Some(dangling) if is_kept(self.cluster, self.team, &volume.name) => !dangling,
             dangling => matches_dangling(dangling, engine_matches, is_used, is_shared),
         };
         is_dangling_match && self.wants(node) && self.is_of_project(node, record)
@@ -121,7 +123,9 @@ impl Listing<'_> {
             None => !self.wanted.filters().contains("node"),
         };
         let has_had_data = home.is_some() || record.protection.hold.is_some();
-        let is_used = Some(self.is_in_use(record) || (has_had_data && is_kept(self.cluster, name)));
+        let is_used = Some(
+            self.is_in_use(record) || (has_had_data && is_kept(self.cluster, self.team, name)),
+        );
         if !is_here || !matches_dangling(self.wanted.dangling(), false, is_used, true) {
             return Ok(None);
         }
@@ -294,6 +298,7 @@ mod tests {
         let project = project_in(wanted.filters());
         let listing = Listing {
             cluster: &world.cluster,
+            team: None,
             wanted: &wanted,
             cached: &cached,
             fresh: fresh.as_ref(),

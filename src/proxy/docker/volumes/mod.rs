@@ -112,6 +112,7 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let listing = Listing {
         cluster: &cluster,
+        team: exchange.peer.caller.team.as_ref(),
         wanted: &wanted,
         cached: &cached,
         fresh: fresh.as_ref(),

@@ -120,10 +120,12 @@ fn spare_bound_data(filters: &mut Filters) -> Result<(), ApiError> {
 }
 
 /// Fails while a container with volumes is being recreated, because they appear unused until it exists.
-fn check_no_recreation(proxy: &Proxy) -> Result<(), ApiError> {
+fn check_no_recreation(proxy: &Proxy, caller: &Caller) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
     let mut recreating = cluster.being_rescheduled();
-    match recreating.find(|placement| !placement.volumes.is_empty()) {
+    match recreating
+        .find(|placement| !placement.volumes.is_empty() && caller.sees(placement.team.as_ref()))
+    {
         Some(placement) => Err(ApiError::conflict(format!(
             "container {} is being recreated, and its volumes appear unused until then: prune afterwards",
             placement.name
@@ -146,7 +148,7 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
         return prune_for_team(proxy, exchange, &team, &wanted).await;
     }
     if wanted.contains("all") {
-        check_no_recreation(proxy)?;
+        check_no_recreation(proxy, &exchange.peer.caller)?;
         if proxy
             .manager
             .view(flotilla_planner::files::stored::has_volumes)
@@ -198,7 +200,7 @@ async fn prune_for_team(
     team: &TeamName,
     wanted: &Filters,
 ) -> Outcome {
-    check_no_recreation(proxy)?;
+    check_no_recreation(proxy, &exchange.peer.caller)?;
     *exchange.request.uri_mut() = http::Uri::default();
     let mut names = Vec::new();
     for name in proxy.manager.view(|view| of_team(view, team, wanted))? {
