@@ -48,7 +48,7 @@ impl Networks {
         let items: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
         let mut networks = Self::default();
         let mut own = Vec::new();
-        for network in views(&items) {
+        for (_, network) in views(&items) {
             let [name, id] = ["Name", "Id"].map(|of| network.text_of(of).into_owned());
             if is_builtin(&name) {
                 networks.builtin.insert(id.clone(), name.clone());
@@ -94,8 +94,8 @@ impl Networks {
 pub struct Volumes {
     /// The raw list items.
     pub items: Arc<Vec<Box<RawValue>>>,
-    /// The volumes' names.
-    pub names: BTreeSet<String>,
+    /// The volumes' positions in `items`, by name.
+    positions: BTreeMap<String, usize>,
     /// The names of the volumes of each compose project.
     groups: BTreeMap<String, BTreeSet<String>>,
     /// The tasks that have a volume for secrets and configs, each with the owning cluster. These volumes are in no
@@ -153,13 +153,13 @@ impl Volumes {
             volumes.with_files.extend(of_task);
             of_task.is_none()
         });
-        for volume in views(&items) {
+        for (position, volume) in views(&items) {
             let name = volume.text_of("Name").into_owned();
             if let Some(group) = group(volume) {
                 let names = volumes.groups.entry(group).or_default();
                 names.insert(name.clone());
             }
-            volumes.names.insert(name);
+            volumes.positions.insert(name, position);
         }
         volumes.items = Arc::new(items);
         Ok(volumes)
@@ -167,7 +167,19 @@ impl Volumes {
 
     /// Returns true if there is a volume of this name.
     pub fn has(&self, name: &str) -> bool {
-        self.names.contains(name)
+        self.positions.contains_key(name)
+    }
+
+    /// Returns the volumes' names, in order.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.positions.keys()
+    }
+
+    /// Returns the raw list item of a volume.
+    pub fn item(&self, name: &str) -> Option<&RawValue> {
+        self.items
+            .get(*self.positions.get(name)?)
+            .map(|item| &**item)
     }
 
     /// Returns the names of a compose project's volumes.
@@ -185,12 +197,7 @@ impl Volumes {
 
     /// Returns the spec from which a volume was created.
     pub fn spec(&self, name: &str) -> Option<VolumeSpec> {
-        let mut items = self.items.iter().map(|item| item.get());
-        let has_name = |item: &&str| {
-            View::parse(item.as_bytes()).is_ok_and(|view| view.text_of("Name") == name)
-        };
-        let item = items.find(has_name).filter(|_| self.has(name))?;
-        let listed: Listed = serde_json::from_str(item).ok()?;
+        let listed: Listed = serde_json::from_str(self.item(name)?.get()).ok()?;
         Some(VolumeSpec {
             name: listed.name,
             driver: listed.driver,
@@ -219,9 +226,10 @@ fn copy_of(volume: View<'_>) -> Option<(String, (ClusterId, Origin))> {
     ))
 }
 
-fn views(items: &[Box<RawValue>]) -> impl Iterator<Item = View<'_>> {
-    let items = items.iter();
-    items.filter_map(|item| View::parse(item.get().as_bytes()).ok())
+/// Returns the items that can be parsed, with their positions.
+fn views(items: &[Box<RawValue>]) -> impl Iterator<Item = (usize, View<'_>)> {
+    let items = items.iter().enumerate();
+    items.filter_map(|(position, item)| Some((position, View::parse(item.get().as_bytes()).ok()?)))
 }
 
 /// Returns the compose project in an item's labels.

@@ -207,3 +207,47 @@ fn foreign_volumes_and_unmanaged_networks_keep_a_project() {
         assert_eq!(checked.is_ok(), is_free, "{project}");
     }
 }
+
+#[test]
+fn a_team_owns_the_recorded_copies_of_its_volumes() {
+    let mut world = World::with_teams(2);
+    world.adds_volume_for("shop", VolumeSpec::plain("data"), Some(1));
+    world.adds_volume_for("blog", VolumeSpec::plain("posts"), Some(1));
+    let [own, foreign] = ["ab", "cd"].map(|digits| digits.repeat(32));
+    for (team, number, name) in [("shop", 1, &own), ("blog", 2, &foreign)] {
+        world.starts_for(
+            team,
+            1,
+            number,
+            team,
+            json!({"Mounts": [{"Type": "volume", "Name": name}]}),
+        );
+    }
+    world.lists_volumes(
+        1,
+        &json!([{"Name": "data"}, {"Name": "posts"}, {"Name": own}, {"Name": foreign}]),
+    );
+    world.lists_volumes(2, &json!([{"Name": "data"}]));
+    for (reference, is_own, may_mount) in [
+        ("data", true, true),
+        ("host1/data", true, false),
+        ("host2/data", false, false),
+        ("host1/posts", false, false),
+        (own.as_str(), true, true),
+        (foreign.as_str(), false, false),
+    ] {
+        let found = world.view(|view| {
+            let is_own = ownership::owns_volume(view, &shop().name, reference);
+            (
+                is_own,
+                ownership::check_volume(view, &shop(), reference).is_ok(),
+            )
+        });
+        assert_eq!(found, (is_own, may_mount), "{reference}");
+    }
+    let lists = world.view(|view| ownership::volume_lists(view, &shop().name));
+    let listed = lists
+        .views()
+        .map(|(node, item)| format!("{node} {:.4}", item.text_of("Name")));
+    assert_eq!(listed.collect::<Vec<_>>(), ["0 abab", "0 data"]);
+}

@@ -3,6 +3,7 @@
 //! **Invariant**: the owner comes from the replicated state. An object without a record belongs to no team.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::json::view::View as Json;
@@ -19,6 +20,7 @@ use flotilla_state::{Cluster, Object, Refusal};
 
 use super::{check_name, refusal};
 use crate::requests::containers::lookup::resolve;
+use crate::requests::node_lists::NodeLists;
 use crate::view::{View, called, volumes};
 
 /// Returns the team of a container.
@@ -219,17 +221,75 @@ fn is_prefix(reference: &str, id: impl ToString) -> bool {
     !reference.is_empty() && id.to_string().starts_with(reference)
 }
 
-/// Returns true if a volume is the team's. An anonymous one is for as long as one of its containers mounts it.
-pub fn owns_volume(view: &View<'_>, team: &TeamName, name: &str) -> bool {
-    let record = view.cluster.volume(Realm::DEFAULT, name);
-    if let Some(record) = record.filter(|volume| volume.team.is_some()) {
-        return record.team.as_ref() == Some(team) && unrecorded_holders(view, record).is_empty();
+/// Returns true if a volume, or its copy `NODE/NAME`, is the team's.
+pub fn owns_volume(view: &View<'_>, team: &TeamName, reference: &str) -> bool {
+    owns_recorded_volume(view, team, reference)
+        || (volumes::is_anonymous(reference)
+            && anonymous_volumes(view, team).contains_key(reference))
+}
+
+/// Like [`owns_volume`], but only by the volume's record.
+pub(super) fn owns_recorded_volume(view: &View<'_>, team: &TeamName, reference: &str) -> bool {
+    let own = |name: &str| {
+        let record = view.cluster.volume(Realm::DEFAULT, name);
+        record.filter(|record| record.team.as_ref() == Some(team))
+    };
+    let Some((node, name)) = reference.split_once('/') else {
+        return own(reference).is_some_and(|record| unrecorded_holders(view, record).is_empty());
+    };
+    let (Some(record), Some(node)) = (own(name), view.inventory.node_by_reference(node)) else {
+        return false;
+    };
+    // A plugin's volume may have a slash in its name, which would take precedence.
+    record.location.nodes().any(|holder| holder == node.info.id) && !volume_exists(view, reference)
+}
+
+/// Returns the team's anonymous volumes, with their nodes. Such a volume is the team's for as long as one of its
+/// containers mounts it.
+pub(super) fn anonymous_volumes(view: &View<'_>, team: &TeamName) -> BTreeMap<String, NodeId> {
+    let mut all = BTreeMap::new();
+    for container in containers_of(view, team) {
+        let Some(node) = view.inventory.node(container.host.id) else {
+            continue;
+        };
+        for name in &container.volumes {
+            let record = view.cluster.volume(Realm::DEFAULT, name);
+            if volumes::is_anonymous(name)
+                && node.volumes.has(name)
+                && record.is_none_or(|record| record.team.is_none())
+            {
+                all.insert(name.to_string(), node.info.id);
+            }
+        }
     }
-    volumes::is_anonymous(name) && {
-        let nodes = view.inventory.nodes().filter(|node| node.volumes.has(name));
-        let mut users = nodes.flat_map(|node| view.inventory.mounting(&node.info.id, name));
-        users.any(|container| team_of(view.cluster, &container) == Some(team))
+    all
+}
+
+/// Returns the team's volumes as the nodes last listed them.
+pub fn volume_lists(view: &View<'_>, team: &TeamName) -> NodeLists {
+    let mut names: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+    for (name, node) in anonymous_volumes(view, team) {
+        names.entry(node).or_default().push(name);
     }
+    for volume in view.cluster.volumes_of(team) {
+        for node in volume.location.nodes() {
+            names
+                .entry(node)
+                .or_default()
+                .push(volume.spec.name.clone());
+        }
+    }
+    NodeLists::selected(view, |node| {
+        let own = names.get(&node.info.id).into_iter().flatten();
+        own.filter_map(|name| node.volumes.item(name))
+            .map(ToOwned::to_owned)
+            .collect()
+    })
+}
+
+fn volume_exists(view: &View<'_>, name: &str) -> bool {
+    view.cluster.volume(Realm::DEFAULT, name).is_some()
+        || view.inventory.nodes().any(|node| node.volumes.has(name))
 }
 
 /// Returns the nodes with a volume of this name that the cluster did not create for it, and would take for it. Such a volume
@@ -266,23 +326,18 @@ pub fn check_uncontested(view: &View<'_>, name: &str) -> Result<(), String> {
 
 /// Fails unless a volume is the team's, or it may create one with this name.
 pub fn check_volume(view: &View<'_>, team: &Team, name: &str) -> Result<(), ApiError> {
-    if owns_volume(view, &team.name, name) && !name.starts_with("flotilla") {
+    if !name.contains('/') && !name.starts_with("flotilla") && owns_volume(view, &team.name, name) {
         return Ok(());
     }
     check_name(team, name)?;
     if view.cluster.owner_of(&Object::Volume(name.to_owned())) == Some(&team.name) {
         check_uncontested(view, name).map_err(ApiError::conflict)?;
     }
-    let exists = view.cluster.volume(Realm::DEFAULT, name).is_some()
-        || view.inventory.nodes().any(|node| node.volumes.has(name));
-    match exists {
-        true => Err(refusal(
-            team,
-            format!("volume {name}"),
-            "it has another owner, so use another name",
-        )),
-        false => Ok(()),
+    if volume_exists(view, name) {
+        let remedy = "it has another owner, so use another name";
+        return Err(refusal(team, format!("volume {name}"), remedy));
     }
+    Ok(())
 }
 
 /// Fails if another owner's container publishes the port on a node. The commit does not know the ports of containers that

@@ -31,8 +31,11 @@ pub fn limit(view: &View<'_>, team: &Team, operation: Operation, response: &mut 
         Operation::ImageInspect => drop(limit_image(view.cluster, team, response)),
         Operation::VolumeList => {
             if let Some(volumes) = response.get_mut("Volumes") {
-                retain(volumes, |it| {
-                    ownership::owns_volume(view, &team.name, text(&it["Name"]))
+                let anonymous = ownership::anonymous_volumes(view, &team.name);
+                retain(volumes, |volume| {
+                    let name = text(&volume["Name"]);
+                    anonymous.contains_key(name)
+                        || ownership::owns_recorded_volume(view, &team.name, name)
                 });
             }
         }

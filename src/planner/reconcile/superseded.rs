@@ -66,7 +66,7 @@ fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     let record = |name: &str| cluster.volume(Realm::DEFAULT, name);
     let is_new = cluster.node(node).is_some_and(|node| !node.was_ready);
     let listed = inventory.node(node).filter(|_| is_new);
-    let brought = listed.into_iter().flat_map(|node| &node.volumes.names);
+    let brought = listed.into_iter().flat_map(|node| node.volumes.names());
     let brought = brought.filter(|name| {
         let bound = record(name).and_then(|record| record.location.bound());
         bound.is_some_and(|bound| bound != node)

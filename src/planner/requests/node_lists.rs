@@ -30,6 +30,13 @@ impl NodeLists {
         Self { nodes, lists }
     }
 
+    /// Gathers some elements of each node's list.
+    pub fn selected(view: &View<'_>, select: impl Fn(&Node) -> Vec<Box<RawValue>>) -> Self {
+        let nodes = view.nodes_by_health();
+        let lists = nodes.iter().map(|node| Arc::new(select(node))).collect();
+        Self { nodes, lists }
+    }
+
     /// Replaces the list of a node.
     pub fn put(&mut self, node: NodeId, list: List) {
         let at = self.nodes.iter().position(|known| known.info.id == node);

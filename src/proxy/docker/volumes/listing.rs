@@ -174,7 +174,11 @@ impl Listing<'_> {
     /// Returns the places of the volumes that have a record, by name.
     fn places(&self) -> BTreeMap<&str, Place> {
         let index = |id| self.cached.nodes.iter().position(|node| node.info.id == id);
-        let places = self.cluster.volumes().map(|volume| {
+        let records: Vec<_> = match self.team {
+            Some(team) => self.cluster.volumes_of(team).collect(),
+            None => self.cluster.volumes().collect(),
+        };
+        let places = records.into_iter().map(|volume| {
             let place = match &volume.location {
                 VolumeLocation::Unbound => Place::Unbound,
                 VolumeLocation::On { node, .. } => Place::On(index(*node)),

@@ -19,16 +19,18 @@ use api_compat::volumes::list::VolumeQuery;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Volumes;
+use flotilla_planner::access::ownership;
+use flotilla_planner::access::projects::check_project;
 use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::requests::volumes::lookup::{Ambiguous, Found, find, is_unbound};
 use flotilla_state::superseded;
 use http::StatusCode;
 
-use crate::Proxy;
 use crate::docker::{list_refresh, projects};
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{engines_query, forward, nodes, with_query};
+use crate::{Proxy, access};
 use listing::Listing;
 use records::rendered;
 
@@ -37,7 +39,7 @@ pub(crate) use remove::no_such_volume;
 
 /// Handles requests for volumes.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    if proxy.fleet.only().is_none() {
+    if proxy.fleet.only().is_none() || exchange.peer.caller.team.is_some() {
         proxy.fleet.until_listed().await;
     }
     match exchange.route.operation {
@@ -77,14 +79,17 @@ pub(crate) fn place_of(
 }
 
 /// Lists volumes. A single-node cluster forwards to its engine, unless there are records unknown to it or hidden
-/// volumes with secrets. Otherwise the inventory is used, unless the query needs data that only engines have.
+/// volumes with secrets, or the client has a team. Otherwise the inventory is used, unless the query needs data that
+/// only engines have.
 async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let wanted = VolumeQuery::parse(&query)?;
     let query = engines_query(&query, wanted.filters());
     let call = EngineCall::get(with_query("/volumes".to_owned(), &query)).at(exchange.version);
     let cluster = proxy.manager.cluster();
-    if let Some(host) = proxy.fleet.only()
+    let team = access::team_of(proxy, &exchange.peer.caller)?;
+    if team.is_none()
+        && let Some(host) = proxy.fleet.only()
         && wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string())
         && !cluster.volumes().any(|volume| is_unbound(volume))
         && !superseded::has_superseded_volumes(&cluster)
@@ -97,7 +102,15 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let unreachable = nodes::unreachable(proxy);
     let project = project_in(wanted.filters());
     let (cached, project_nodes) = proxy.manager.view(|view| {
-        let cached = NodeLists::cached(view, |node| &node.volumes.items);
+        let cached = match &team {
+            Some(team) => ownership::volume_lists(view, &team.name),
+            None => NodeLists::cached(view, |node| &node.volumes.items),
+        };
+        // The nodes of another owner's project say nothing about a team's volumes.
+        let project = project.filter(|project| {
+            team.as_ref()
+                .is_none_or(|team| check_project(view, team, project).is_ok())
+        });
         (
             cached,
             project.and_then(|project| view.project_nodes(project)),
