@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 
 use super::ClusterNetwork;
 use crate::files::Origin;
-use crate::{ClusterId, TaskId, VolumeSpec};
+use crate::{ClusterId, NetworkId, TaskId, VolumeSpec};
 
 /// Digits in Docker's short form of an ID.
 const SHORT_ID: usize = 12;
@@ -33,6 +33,10 @@ pub struct Networks {
     groups: BTreeSet<String>,
     /// The names of the builtin networks, by ID.
     builtin: BTreeMap<String, String>,
+    /// The positions of the builtin networks in `items`.
+    builtin_positions: Vec<usize>,
+    /// The positions of the cluster's networks in `items`, by the cluster's ID.
+    positions: BTreeMap<NetworkId, usize>,
     /// The time at which the engine started, in nanoseconds since the Unix epoch by its own clock. An engine recreates
     /// its default bridge at each start, unless `live-restore` has kept containers running. `None` if it has no default
     /// bridge.
@@ -48,16 +52,18 @@ impl Networks {
         let items: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
         let mut networks = Self::default();
         let mut own = Vec::new();
-        for (_, network) in views(&items) {
+        for (position, network) in views(&items) {
             let [name, id] = ["Name", "Id"].map(|of| network.text_of(of).into_owned());
             if is_builtin(&name) {
                 networks.builtin.insert(id.clone(), name.clone());
+                networks.builtin_positions.push(position);
             }
             if name == "bridge" {
                 let created = network.text_of("Created").parse::<Timestamp>().ok();
                 networks.engine_started = created.and_then(|at| at.as_nanosecond().try_into().ok());
             }
             if let Some(managed) = ClusterNetwork::read(network, cluster) {
+                networks.positions.insert(managed.id, position);
                 own.push(managed);
                 continue;
             }
@@ -66,6 +72,16 @@ impl Networks {
         }
         networks.items = Arc::new(items);
         Ok((networks, own))
+    }
+
+    /// Returns the raw list items of the builtin networks, and of these networks of the cluster.
+    pub fn builtin_and(&self, networks: &[NetworkId]) -> Vec<Box<RawValue>> {
+        let managed = networks.iter().filter_map(|id| self.positions.get(id));
+        let positions = self.builtin_positions.iter().chain(managed);
+        positions
+            .filter_map(|position| self.items.get(*position))
+            .cloned()
+            .collect()
     }
 
     /// Returns true if there is an unmanaged network with this name or ID.

@@ -251,3 +251,48 @@ fn a_team_owns_the_recorded_copies_of_its_volumes() {
         .map(|(node, item)| format!("{node} {:.4}", item.text_of("Name")));
     assert_eq!(listed.collect::<Vec<_>>(), ["0 abab", "0 data"]);
 }
+
+#[test]
+fn every_network_shows_only_the_teams_members() {
+    let mut world = World::with_teams(1);
+    world.adds_network_for("shop", 1, "front");
+    for (team, number) in [("shop", 1), ("blog", 2)] {
+        world.starts_for(team, 1, number, team, json!({}));
+        world.adds_service_for(team, u128::from(number), &spec(team, "app"));
+    }
+    let [own, foreign] = ["01", "02"].map(|digits| digits.repeat(32));
+    let (own, foreign) = (own.as_str(), foreign.as_str());
+    for (id, name) in [(network(1), "front"), (network(9), "bridge")] {
+        let all = json!({"Id": id, "Name": name, "Containers": {own: {}, foreign: {}}, "Services": {"shop": {}, "blog": {}}});
+        let expected =
+            json!({"Id": id, "Name": name, "Containers": {own: {}}, "Services": {"shop": {}}});
+        assert_eq!(limited(&world, Operation::NetworkInspect, all), expected);
+    }
+}
+
+#[test]
+fn a_teams_network_list_has_only_builtin_and_joinable_networks() {
+    let mut world = World::with_teams(1);
+    let mut items = vec![
+        json!({"Id": "a1", "Name": "bridge"}),
+        json!({"Id": "a2", "Name": "unmanaged"}),
+    ];
+    for (team, number) in [("shop", 1), ("blog", 2)] {
+        world.adds_network_for(team, number, team);
+        world.reserves(number, team, &[number], &[]);
+        let labels =
+            json!({"com.flotilla.network": network(number), "com.flotilla.cluster": CLUSTER});
+        items.push(json!({"Id": network(0x80 + number), "Name": team, "Labels": labels}));
+    }
+    world.lists_networks(1, &items.into());
+    let mut granted = shop();
+    granted.grants.insert("network:blog".parse().unwrap());
+    for (team, expected) in [(shop(), "bridge shop"), (granted, "bridge shop blog")] {
+        let lists = world.view(|view| ownership::network_lists(view, &team));
+        let names: Vec<_> = lists
+            .views()
+            .map(|(_, item)| item.text_of("Name"))
+            .collect();
+        assert_eq!(names.join(" "), expected);
+    }
+}

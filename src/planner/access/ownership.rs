@@ -12,8 +12,8 @@ use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::inventory::{Ambiguous, Container};
 use flotilla_model::{
-    ContainerId, Grant, Network, NodeId, Placement, PublishedPort, Realm, Service, ServiceFile,
-    Team, TeamName, Volume,
+    ContainerId, Grant, Network, NetworkId, NodeId, Placement, PublishedPort, Realm, Service,
+    ServiceFile, Team, TeamName, Volume,
 };
 use flotilla_state::stray_volumes::volume_watch;
 use flotilla_state::{Cluster, Object, Refusal};
@@ -21,7 +21,7 @@ use flotilla_state::{Cluster, Object, Refusal};
 use super::{check_name, refusal};
 use crate::requests::containers::lookup::resolve;
 use crate::requests::node_lists::NodeLists;
-use crate::view::{View, called, volumes};
+use crate::view::{View, called, networks, volumes};
 
 /// Returns the team of a container.
 pub fn team_of<'a>(cluster: &'a Cluster, container: &Container) -> Option<&'a TeamName> {
@@ -35,6 +35,18 @@ pub fn team_of<'a>(cluster: &'a Cluster, container: &Container) -> Option<&'a Te
         .or_else(|| cluster.replacement_of(container.id))
         .or_else(unbound);
     placement?.team.as_ref()
+}
+
+/// Like [`team_of`], for a container that need not be listed.
+pub fn team_of_id<'a>(view: &View<'a>, id: ContainerId) -> Option<&'a TeamName> {
+    let cluster = view.cluster;
+    match cluster
+        .placement_of(id)
+        .or_else(|| cluster.replacement_of(id))
+    {
+        Some(placement) => placement.team.as_ref(),
+        None => team_of(cluster, view.inventory.get(&id)?),
+    }
 }
 
 /// Returns the team's listed containers, newest first. That includes those that were replaced and still exist.
@@ -155,6 +167,20 @@ pub fn joinable_networks<'a>(cluster: &'a Cluster, team: &Team) -> Vec<&'a Arc<N
     all.sort_by_key(|network| network.id);
     all.dedup_by_key(|network| network.id);
     all
+}
+
+/// Returns the builtin networks and the single-host ones that the team may join, as the nodes last listed them.
+pub fn network_lists(view: &View<'_>, team: &Team) -> NodeLists {
+    let mut ids: BTreeMap<NodeId, Vec<NetworkId>> = BTreeMap::new();
+    for network in joinable_networks(view.cluster, team) {
+        if let Some(node) = networks::node_of_network(view, network) {
+            ids.entry(node).or_default().push(network.id);
+        }
+    }
+    NodeLists::selected(view, |node| {
+        let own = ids.get(&node.info.id).map(Vec::as_slice);
+        node.networks.builtin_and(own.unwrap_or_default())
+    })
 }
 
 /// Resolves an ID, a name or an ID prefix to a network that the team may join.

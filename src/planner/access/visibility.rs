@@ -22,8 +22,8 @@ pub fn limit(view: &View<'_>, team: &Team, operation: Operation, response: &mut 
     match operation {
         Operation::ServiceList => retain(response, |it| has_service(&it["ID"])),
         Operation::TaskList => retain(response, |it| has_service(&it["ServiceID"])),
-        Operation::NetworkList => retain(response, |it| limit_network(view.cluster, team, it)),
-        Operation::NetworkInspect => drop(limit_network(view.cluster, team, response)),
+        Operation::NetworkList => retain(response, |network| limit_network(view, team, network)),
+        Operation::NetworkInspect => drop(limit_network(view, team, response)),
         Operation::ImageList => {
             retain(response, |image| limit_image(view.cluster, team, image));
             count_own_containers(view, team, response);
@@ -73,15 +73,24 @@ fn is_own_service(cluster: &Cluster, team: &Team, id: &str) -> bool {
     service.is_some_and(|it| it.team.as_ref() == Some(&team.name))
 }
 
-/// Hides the members of a shared network. Returns false if the team may not see the network.
-fn limit_network(cluster: &Cluster, team: &Team, network: &mut Value) -> bool {
-    let record = text(&network["Id"])
-        .parse()
-        .ok()
-        .and_then(|id| cluster.network(id));
-    if record.is_none_or(|it| it.team.as_ref() != Some(&team.name)) {
-        clear(network, &["Containers", "Services"], &json!({}));
+/// Hides other owners' members of a network. Returns false if the team may not see the network.
+fn limit_network(view: &View<'_>, team: &Team, network: &mut Value) -> bool {
+    let (cluster, owner) = (view.cluster, Some(&team.name));
+    if let Some(Value::Object(containers)) = network.get_mut("Containers") {
+        containers.retain(|id, _| {
+            id.parse()
+                .is_ok_and(|id| ownership::team_of_id(view, id) == owner)
+        });
     }
+    if let Some(Value::Object(services)) = network.get_mut("Services") {
+        services.retain(|name, _| {
+            cluster
+                .service_named(name)
+                .is_some_and(|service| service.team.as_ref() == owner)
+        });
+    }
+    let id = text(&network["Id"]).parse().ok();
+    let record = id.and_then(|id| cluster.network(id));
     record.map_or_else(
         || is_builtin(text(&network["Name"])),
         |it| ownership::may_join(team, it),

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use api_compat::networks::list::NetworkQuery;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineCall;
+use flotilla_planner::access::ownership::network_lists;
 use flotilla_planner::requests::networks::locations::gather;
 use http::StatusCode;
 
 use super::{pass_through_host, rows};
-use crate::Proxy;
 use crate::docker::list_refresh;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{engines_query, nodes, with_query};
+use crate::{Proxy, access};
 
 /// Lists networks. A single-node cluster forwards to its engine. Otherwise the inventory is used, unless the query
 /// needs data that only engines have.
@@ -29,7 +30,11 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         return Ok(reply::pass_through(response));
     }
     let unreachable = nodes::unreachable(proxy);
-    let mut lists = vec![proxy.manager.view(gather)];
+    let team = access::team_of(proxy, &exchange.peer.caller)?;
+    let mut lists = vec![proxy.manager.view(|view| match &team {
+        Some(team) => network_lists(view, team),
+        None => gather(view),
+    })];
     // Below API version 1.28, lists name the containers in each network.
     if wanted.asks_for_use() || exchange.version < ApiVersion::new(1, 28) {
         let read = |body: &[u8]| serde_json::from_slice(body).map(Arc::new);
@@ -38,7 +43,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let body = proxy
         .manager
-        .view(|view| rows::list(view, &wanted, &lists))?;
+        .view(|view| rows::list(view, team.as_deref(), &wanted, &lists))?;
     let mut reply = reply::json(StatusCode::OK, body);
     nodes::mark_unreachable(&unreachable, &mut reply);
     Ok(reply)

@@ -9,7 +9,8 @@ use api_compat::networks::create::{render_pending as shown, with_cluster_id};
 use api_compat::networks::list::{self as network_list, Network, NetworkQuery};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::ClusterNetwork;
-use flotilla_model::{ClusterId, NetworkId};
+use flotilla_model::{ClusterId, NetworkId, Team};
+use flotilla_planner::access::ownership::joinable_networks;
 use flotilla_planner::requests::networks::locations::unmanaged;
 use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::view::{View, networks};
@@ -20,13 +21,21 @@ use super::overlay;
 /// supply cluster networks that the engines filtered out.
 pub(super) fn list(
     view: &View<'_>,
+    team: Option<&Team>,
     wanted: &NetworkQuery,
     lists: &[NodeLists],
 ) -> Result<Vec<u8>, ApiError> {
     let Some(first) = lists.first() else {
         return Ok(b"[]".to_vec());
     };
-    let managed = managed(view, lists)?;
+    let managed = match team {
+        Some(team) => described(
+            view,
+            joinable_networks(view.cluster, team).into_iter(),
+            lists,
+        )?,
+        None => managed(view, lists)?,
+    };
     let mut all = networks(view.settings.cluster, first, &managed);
     retain_wanted(view, wanted, first, &mut all);
     let mut body = vec![b'['];
@@ -81,11 +90,19 @@ pub(super) fn managed(
     view: &View<'_>,
     lists: &[NodeLists],
 ) -> Result<Vec<ManagedNetwork>, ApiError> {
+    described(view, view.cluster.networks(), lists)
+}
+
+/// Like [`managed`], for these networks.
+fn described<'a>(
+    view: &View<'_>,
+    all: impl Iterator<Item = &'a Arc<flotilla_model::Network>>,
+    lists: &[NodeLists],
+) -> Result<Vec<ManagedNetwork>, ApiError> {
     let reported: Vec<_> = lists
         .iter()
         .map(|list| listed_by_engines(view, list))
         .collect();
-    let all = view.cluster.networks();
     all.map(|network| {
         if network.is_overlay() {
             return Ok(ManagedNetwork {
@@ -197,7 +214,7 @@ mod tests {
             let mut query = Query::default();
             query.set("filters", filters);
             let wanted = NetworkQuery::parse(&query).expect("filters");
-            let body = world.view(|view| list(view, &wanted, &[gather(view)]));
+            let body = world.view(|view| list(view, None, &wanted, &[gather(view)]));
             let body = body.expect("a list");
             let names = Json::parse(&body).expect("JSON");
             let names = names.elements().map(|one| one.text_of("Name").into_owned());
