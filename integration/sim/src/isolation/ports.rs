@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use flotilla_model::{PortOrigin, Protocol, TeamName};
 use flotilla_state::Cluster;
 
+/// A container does not own the ports that it only exposes, nor those through which the ingress reaches it.
+const UNPUBLISHED: [PortOrigin; 2] = [PortOrigin::Exposed, PortOrigin::Task];
+
 /// A port of a container or a service.
 struct Publication<'a> {
     port: (Protocol, u16),
@@ -42,8 +45,7 @@ fn publications(cluster: &Cluster) -> Vec<Publication<'_>> {
     let mut all = Vec::new();
     for placement in cluster.placements() {
         let claims = placement.ports.iter();
-        // A container on its host's network does not publish the ports that it exposes.
-        for claim in claims.filter(|claim| claim.origin != PortOrigin::Exposed) {
+        for claim in claims.filter(|claim| !UNPUBLISHED.contains(&claim.origin)) {
             let numbers = std::iter::once(claim.port.number).chain(claim.substitutes);
             all.extend(numbers.map(|number| Publication {
                 port: (claim.port.protocol, number),
