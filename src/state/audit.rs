@@ -89,6 +89,7 @@ fn index_of(cluster: &Cluster) -> Index {
     cluster.services().for_each(|it| index.add_service(it));
     cluster.tasks().for_each(|it| index.put_task(it, None));
     cluster.files().for_each(|it| index.add_file(it));
+    crate::uploads::add_to_index(cluster, &mut index);
     index
 }
 

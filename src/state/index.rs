@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::Counts;
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{
-    ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot,
-    SocketScope, Task, TaskId, TeamName, Volume,
+    ContainerId, Digest, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName,
+    Placement, Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort,
+    Slot, SocketScope, Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -42,6 +43,10 @@ pub(super) struct Index {
     /// The CPU and memory that the placements of each team hold, unless that is nothing.
     pub(super) team_usage: OrdMap<TeamName, Resources>,
     pub(super) owned: OrdSet<(TeamName, Object)>,
+    /// The uploads of each team.
+    pub(super) uploads: OrdSet<(TeamName, Digest)>,
+    /// The written files of each team, by volume and node.
+    pub(super) written_files: OrdSet<(TeamName, String, NodeId)>,
     /// The generic resources that placements hold, by node and kind.
     pub(super) generic: OrdMap<(NodeId, String), u64>,
     /// The number of placements on each node that have a scoped socket.
@@ -433,6 +438,29 @@ impl Index {
         self.disown(file.team.as_ref(), || Object::File(file.id));
         if !file.is_retired {
             self.file_names.remove(&(file.kind, file.name.clone()));
+        }
+    }
+
+    pub(super) fn add_upload(&mut self, upload: &Upload) {
+        self.uploads
+            .extend(upload.team.clone().map(|team| (team, upload.id)));
+    }
+
+    pub(super) fn remove_upload(&mut self, upload: &Upload) {
+        if let Some(team) = upload.team.clone() {
+            self.uploads.remove(&(team, upload.id));
+        }
+    }
+
+    pub(super) fn add_written_file(&mut self, volume: &str, node: NodeId, origin: &Origin) {
+        if let Some(team) = origin.team.clone() {
+            self.written_files.insert((team, volume.to_owned(), node));
+        }
+    }
+
+    pub(super) fn remove_written_file(&mut self, volume: &str, node: NodeId, origin: &Origin) {
+        if let Some(team) = origin.team.clone() {
+            self.written_files.remove(&(team, volume.to_owned(), node));
         }
     }
 

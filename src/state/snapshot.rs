@@ -284,6 +284,9 @@ impl Cluster {
             index,
             released: Vec::new(),
         };
+        let mut index = std::mem::take(&mut cluster.index);
+        crate::uploads::add_to_index(&cluster, &mut index);
+        cluster.index = index;
         for volume in read.volumes {
             cluster.put_volume(volume);
         }

@@ -9,6 +9,7 @@ use flotilla_model::files::{DATA_PREFIX, Origin, Totals, Upload};
 use flotilla_model::{BlobId, Digest, Name, NodeId, Realm, TeamName, Volume};
 use serde::{Deserialize, Serialize};
 
+use crate::index::Index;
 use crate::{Change, Cluster, Refusal};
 
 /// A change to an upload.
@@ -40,6 +41,17 @@ pub fn all(cluster: &Cluster) -> impl Iterator<Item = &Arc<Upload>> {
     cluster.uploads.values()
 }
 
+/// Like [`all`], for one team.
+pub fn of_team<'a>(
+    cluster: &'a Cluster,
+    team: &'a TeamName,
+) -> impl Iterator<Item = &'a Arc<Upload>> {
+    let first = (team.clone(), Digest::from_bytes([0; 32]));
+    let from = cluster.index.uploads.range(first..);
+    from.take_while(move |(owner, _)| owner == team)
+        .filter_map(|(_, id)| cluster.uploads.get(id))
+}
+
 /// Returns a complete upload.
 pub fn get(cluster: &Cluster, id: Digest) -> Option<&Arc<Upload>> {
     cluster.uploads.get(&id).filter(|upload| upload.is_complete)
@@ -49,6 +61,20 @@ pub fn get(cluster: &Cluster, id: Digest) -> Option<&Arc<Upload>> {
 pub fn written_files(cluster: &Cluster) -> impl Iterator<Item = (&str, NodeId, &Origin)> {
     let all = cluster.written_files.iter();
     all.map(|((volume, node), origin)| (volume.as_str(), *node, origin))
+}
+
+/// Like [`written_files`], for one team.
+pub fn written_files_of<'a>(
+    cluster: &'a Cluster,
+    team: &'a TeamName,
+) -> impl Iterator<Item = (&'a str, NodeId, &'a Origin)> {
+    let first = (team.clone(), String::new(), NodeId::from_bytes([0; 16]));
+    let from = cluster.index.written_files.range(first..);
+    from.take_while(move |(owner, ..)| owner == team)
+        .filter_map(|(_, volume, node)| {
+            let origin = cluster.written_files.get(&(volume.clone(), *node))?;
+            Some((volume.as_str(), *node, origin))
+        })
 }
 
 /// Returns true if a container has written to the file in this volume.
@@ -66,6 +92,16 @@ pub fn data_volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
     volumes
         .map(|(_, volume)| volume)
         .take_while(|volume| volume.spec.name.starts_with(DATA_PREFIX))
+}
+
+/// Adds all uploads and written files to an index.
+pub(super) fn add_to_index(cluster: &Cluster, index: &mut Index) {
+    for upload in all(cluster) {
+        index.add_upload(upload);
+    }
+    for (volume, node, origin) in written_files(cluster) {
+        index.add_written_file(volume, node, origin);
+    }
 }
 
 pub(super) fn step(
@@ -115,11 +151,17 @@ pub(super) fn step(
             cluster
                 .released
                 .extend(before.into_iter().flat_map(|it| it.chunks));
-            cluster.uploads.remove(&id);
+            if let Some(removed) = cluster.uploads.remove(&id) {
+                cluster.index.remove_upload(&removed);
+            }
             return Ok(Change::Upload(id));
         }
     };
-    cluster.uploads.insert(id, Arc::new(after));
+    let after = Arc::new(after);
+    if let Some(replaced) = cluster.uploads.insert(id, Arc::clone(&after)) {
+        cluster.index.remove_upload(&replaced);
+    }
+    cluster.index.add_upload(&after);
     Ok(Change::Upload(id))
 }
 
@@ -130,10 +172,13 @@ pub(super) fn set_written(
     origin: Option<Origin>,
 ) -> Change {
     let key = (volume.clone(), node);
-    match origin {
-        Some(origin) => cluster.written_files.insert(key, origin),
-        None => cluster.written_files.remove(&key),
-    };
+    if let Some(before) = cluster.written_files.remove(&key) {
+        cluster.index.remove_written_file(&volume, node, &before);
+    }
+    if let Some(origin) = origin {
+        cluster.index.add_written_file(&volume, node, &origin);
+        cluster.written_files.insert(key, origin);
+    }
     Change::Volume(volume)
 }
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels;
 use flotilla_model::admin_api::{StoredKind, StoredPath};
-use flotilla_model::files::{Bind, FileMount, Origin, Project, Storage, Upload, paths};
+use flotilla_model::files::{
+    Bind, DATA_PREFIX, FileMount, Origin, Project, Storage, Upload, paths,
+};
 use flotilla_model::{Availability, Caller, Digest, NodeId, Placement, TeamName};
 use flotilla_state::uploads;
 
@@ -56,7 +58,26 @@ impl Data {
 
 /// Returns all data.
 pub fn all_data(view: &View<'_>) -> Vec<Data> {
-    let directories = uploads::data_volumes(view.cluster).filter_map(|volume| {
+    visible_data(view, None)
+}
+
+/// Returns the data of a team, or that of all owners.
+fn visible_data<'a>(view: &View<'a>, team: Option<&'a TeamName>) -> Vec<Data> {
+    let cluster = view.cluster;
+    let (volumes, written): (Vec<_>, Vec<_>) = match team {
+        Some(team) => (
+            cluster
+                .volumes_of(team)
+                .filter(|volume| volume.spec.name.starts_with(DATA_PREFIX))
+                .collect(),
+            uploads::written_files_of(cluster, team).collect(),
+        ),
+        None => (
+            uploads::data_volumes(cluster).collect(),
+            uploads::written_files(cluster).collect(),
+        ),
+    };
+    let directories = volumes.into_iter().filter_map(|volume| {
         let origin = serde_json::from_str(volume.spec.labels.as_ref()?.get(labels::FILES)?).ok()?;
         Some((
             Storage::Data,
@@ -65,7 +86,8 @@ pub fn all_data(view: &View<'_>) -> Vec<Data> {
             origin,
         ))
     });
-    let files = uploads::written_files(view.cluster)
+    let files = written
+        .into_iter()
         .filter(|(_, node, _)| view.cluster.node(*node).is_some())
         .map(|(volume, node, origin)| (Storage::File, volume, node, origin.clone()));
     let mut all = BTreeMap::new();
@@ -86,7 +108,7 @@ pub fn all_data(view: &View<'_>) -> Vec<Data> {
 
 /// Returns the data of a team, or that without one. A project's own comes last, and has its paths in this client's project directory.
 pub fn data_for(view: &View<'_>, team: Option<&TeamName>, project: Option<&Project>) -> Vec<Data> {
-    let mut all = all_data(view);
+    let mut all = visible_data(view, team);
     all.retain(|data| data.origin.team.as_ref() == team);
     let Some(project) = project else { return all };
     for origin in all
@@ -140,9 +162,17 @@ pub fn available(view: &View<'_>, id: Digest) -> Option<Arc<Upload>> {
     (!upload.is_large() || !holders(view, upload).is_empty()).then(|| Arc::clone(upload))
 }
 
+/// Returns the uploads of a team, or those of all owners.
+fn visible_uploads<'a>(view: &View<'a>, team: Option<&'a TeamName>) -> Vec<&'a Arc<Upload>> {
+    match team {
+        Some(team) => uploads::of_team(view.cluster, team).collect(),
+        None => uploads::all(view.cluster).collect(),
+    }
+}
+
 /// Returns the latest readable upload of a path.
 pub fn latest(view: &View<'_>, team: Option<&TeamName>, source: &str) -> Option<Digest> {
-    let all = uploads::all(view.cluster).filter(|it| {
+    let all = visible_uploads(view, team).into_iter().filter(|it| {
         it.source == source && it.team.as_ref() == team && available(view, it.id).is_some()
     });
     Some(all.max_by_key(|upload| upload.at)?.id)
@@ -222,7 +252,7 @@ pub fn may_need(view: &View<'_>, placement: &Placement, item: &Item) -> bool {
 
 /// Returns the list for the admin API.
 pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
-    let data = all_data(view).into_iter();
+    let data = visible_data(view, caller.team.as_ref()).into_iter();
     let data = data
         .filter(|data| caller.sees(data.origin.team.as_ref()))
         .map(|data| StoredPath {
@@ -233,8 +263,9 @@ pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
             nodes: data.nodes.into_values().collect(),
             bytes: None,
         });
-    let uploads = uploads::all(view.cluster)
-        .filter(|it| it.is_complete && caller.sees(it.team.as_ref()))
+    let uploads = visible_uploads(view, caller.team.as_ref())
+        .into_iter()
+        .filter(|upload| upload.is_complete)
         .map(|upload| StoredPath {
             name: upload.id.to_string(),
             kind: StoredKind::Upload,
