@@ -299,7 +299,7 @@ impl Containers {
             let blob = spec.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
             let mut reservation = choice.reservation(view, input, named, blob);
             self.volumes.discount_listed(&mut reservation);
-            let pending = PendingContainer::new(input.wanted, name, choice.node);
+            let pending = PendingContainer::new(input, name, choice.node);
             scheduler.pending.add(request, pending);
             let proposal = Proposal {
                 request,

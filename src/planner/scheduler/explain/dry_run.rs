@@ -101,10 +101,10 @@ impl Scheduler {
             ledger.hold(chosen.node, &one.request, name);
             let once = Added::one(&one.request, name);
             added.entry(chosen.node).or_default().add(once);
-            let pending = PendingContainer::new(input.wanted, name, chosen.node);
+            let pending = PendingContainer::new(input, name, chosen.node);
             let affinities = input.policies.affinities.iter();
             for (near, affinity) in request.affinities.iter_mut().zip(affinities) {
-                if pending.matches_affinity(affinity) {
+                if pending.matches_affinity(input.caller.team.as_ref(), affinity) {
                     near.nodes.insert(chosen.node);
                 }
             }
@@ -148,7 +148,7 @@ fn planned_workload(
         request: Request { ports, ..request },
         hints,
         affinities: input.policies.affinities.clone(),
-        known_as: PendingContainer::new(input.wanted, name, node),
+        known_as: PendingContainer::new(input, name, node),
         id: None,
         placement: None,
         is_running: true,

@@ -112,11 +112,11 @@ fn stay_reason(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Optio
 fn has_affinity_to(other: &Group, group: &Group) -> bool {
     let affinities = other.affinities.iter();
     let mut affinities =
-        affinities.filter(|affinity| !affinity.is_negated() && !affinity.is_soft());
-    affinities.any(|affinity| {
+        affinities.filter(|(_, affinity)| !affinity.is_negated() && !affinity.is_soft());
+    affinities.any(|(team, affinity)| {
         group
             .members
             .iter()
-            .any(|one| one.matches_affinity(affinity))
+            .any(|one| one.matches_affinity(team.as_ref(), affinity))
     })
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::extensions::affinity::Affinity;
 use flotilla_model::admin_api::Stranded;
-use flotilla_model::{NodeId, PublishedPort};
+use flotilla_model::{NodeId, PublishedPort, TeamName};
 use flotilla_state::MoveReason;
 
 use super::Held;
@@ -23,8 +23,8 @@ pub(crate) struct Group {
     /// The requirements of all members together.
     pub(crate) request: Request,
     pub(crate) hints: Vec<PublishedPort>,
-    /// The affinities of `request`, in the same order.
-    pub(crate) affinities: Vec<Affinity>,
+    /// The affinities of `request`, in the same order, each with the team of its member.
+    pub(crate) affinities: Vec<(Option<TeamName>, Affinity)>,
 }
 
 impl Group {
@@ -56,13 +56,14 @@ impl Group {
             request.constraints.extend(requested.constraints);
             request.pins.extend(requested.pins);
             hints.extend(&members[at].hints);
+            let team = members[at].team();
             for (affinity, near) in members[at].affinities.iter().zip(requested.affinities) {
                 let mut others = members.iter().enumerate();
                 let is_met =
-                    others.any(|(other, one)| other != at && one.matches_affinity(affinity));
+                    others.any(|(other, one)| other != at && one.matches_affinity(team, affinity));
                 // All members are on one node, so another member neither adds to nor takes from such an affinity.
                 if !is_met {
-                    affinities.push(affinity.clone());
+                    affinities.push((team.cloned(), affinity.clone()));
                     request.affinities.push(near);
                 }
             }
@@ -85,10 +86,10 @@ impl Group {
     /// Updates the group's affinities after other containers have moved to a node.
     pub(crate) fn record_arrival(&mut self, arrived: &[Workload], node: NodeId) {
         let affinities = self.affinities.iter().zip(&mut self.request.affinities);
-        for (affinity, near) in affinities {
+        for ((team, affinity), near) in affinities {
             if arrived
                 .iter()
-                .any(|workload| workload.matches_affinity(affinity))
+                .any(|workload| workload.matches_affinity(team.as_ref(), affinity))
             {
                 near.nodes.insert(node);
             }
@@ -214,8 +215,9 @@ pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
         }
         for affinity in workload.affinities_unmet_elsewhere() {
             let mut others = workloads.iter().enumerate();
-            let matched =
-                others.find(|(other, one)| *other != at && one.matches_affinity(affinity));
+            let matched = others.find(|(other, one)| {
+                *other != at && one.matches_affinity(workload.team(), affinity)
+            });
             if let Some((matched, _)) = matched {
                 join(&mut joined, at, matched);
             }
@@ -268,6 +270,7 @@ mod tests {
             affinities: Vec::new(),
             known_as: PendingContainer {
                 role: None,
+                team: None,
                 node,
                 name: name.to_owned(),
                 image: String::new(),

@@ -11,7 +11,7 @@ use flotilla_model::files::Storage;
 use flotilla_model::generic::GenericRequests;
 use flotilla_model::{
     ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, Realm,
-    RequestId, RescheduleInfo, Resources,
+    RequestId, RescheduleInfo, Resources, TeamName,
 };
 use flotilla_state::uploads;
 use flotilla_state::{MoveReason, protection, volume_moves};
@@ -58,9 +58,15 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn matches_affinity(&self, affinity: &Affinity) -> bool {
-        let by_id = |id: ContainerId| affinity.names(&id.to_string());
-        self.known_as.matches_affinity(affinity)
+    pub(super) fn team(&self) -> Option<&TeamName> {
+        self.known_as.team.as_ref()
+    }
+
+    /// `team` owns the container that has the affinity.
+    pub(crate) fn matches_affinity(&self, team: Option<&TeamName>, affinity: &Affinity) -> bool {
+        let is_visible = team.is_none() || self.team() == team;
+        let by_id = |id: ContainerId| is_visible && affinity.names(&id.to_string());
+        self.known_as.matches_affinity(team, affinity)
             || (*affinity.subject() == Subject::Container && self.id.is_some_and(by_id))
     }
 
@@ -194,7 +200,13 @@ impl Scheduler {
                 platform: engine.map(|engine| engine.platform.clone()),
                 constraints: spec.policies.constraints.clone(),
                 pins: unmanaged_networks(view, placement, &spec.networks),
-                affinities: affinities::near(view, &spec.policies.affinities, &self.pending, None),
+                affinities: affinities::near(
+                    view,
+                    placement.team.as_ref(),
+                    &spec.policies.affinities,
+                    &self.pending,
+                    None,
+                ),
                 tolerates_full_disk: true,
                 ..Request::default()
             },
@@ -207,6 +219,7 @@ impl Scheduler {
                 .collect(),
             known_as: PendingContainer {
                 role: spec.role,
+                team: placement.team.clone(),
                 node,
                 name: placement.name.clone(),
                 image: known_as.image.clone(),
