@@ -1,5 +1,6 @@
 //! Other owners' objects do not change what a team gets.
 
+use api_compat::extensions::labels::DEPENDS_ON;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{ContainerId, ServiceId, Team, VolumeSpec};
 use flotilla_state::{Command, TeamStep};
@@ -294,5 +295,23 @@ fn a_teams_network_list_has_only_builtin_and_joinable_networks() {
             .map(|(_, item)| item.text_of("Name"))
             .collect();
         assert_eq!(names.join(" "), expected);
+    }
+}
+
+#[test]
+fn a_team_waits_only_for_its_own_services() {
+    for (team, expected) in [
+        ("shop", "to be created"),
+        ("blog", "to start"),
+        ("", "to start"),
+    ] {
+        let mut world = World::with_teams(1);
+        world.adds_service_for("blog", 1, &spec("db", "app"));
+        let mut web = spec("web", "app");
+        web["Labels"] = json!({DEPENDS_ON: "db"});
+        world.adds_service_for(team, 2, &web);
+        let service = world.cluster.service_named("web").unwrap();
+        let why = world.view(|view| view.unmet_dependency(service, &service.spec.read().unwrap()));
+        assert!(why.unwrap().contains(expected), "{team}");
     }
 }

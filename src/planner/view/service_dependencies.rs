@@ -22,7 +22,7 @@ impl View<'_> {
             return None;
         }
         dependencies.iter().find_map(|dependency| {
-            let (name, missing) = (&dependency.service, missing_of(self, dependency)?);
+            let (name, missing) = (&dependency.service, missing_of(self, service, dependency)?);
             Some(format!(
                 "waits for service {name} to {missing} ({DEPENDS_ON})"
             ))
@@ -36,9 +36,11 @@ fn was_ever_placed(view: &View<'_>, service: &Service) -> bool {
     tasks.any(|task| service.is_current(task) && (task.request.is_some() || task.attempts.all > 0))
 }
 
-/// Returns the step that a dependency has yet to take, as a verb.
-fn missing_of(view: &View<'_>, dependency: &Dependency) -> Option<&'static str> {
-    let Some(service) = view.cluster.service_named(&dependency.service) else {
+/// Returns the step that a dependency has yet to take, as a verb. For a team, other owners' services do not exist.
+fn missing_of(view: &View<'_>, waiting: &Service, dependency: &Dependency) -> Option<&'static str> {
+    let named = view.cluster.service_named(&dependency.service);
+    let Some(service) = named.filter(|named| waiting.team.is_none() || named.team == waiting.team)
+    else {
         return Some("be created");
     };
     let mut tasks = view.cluster.tasks_of(service.id);
