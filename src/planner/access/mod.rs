@@ -10,6 +10,7 @@
 //! | [`projects`] | who may add to a Compose project or a stack |
 //! | [`assignment`] | which objects a team may be given |
 //! | [`visibility`] | which items of lists and which events it sees |
+//! | [`conflicts`] | what an error says about another owner's objects |
 //! | [`parameters`] | which query parameters reach an engine |
 //! | [`container`], [`service`], [`objects`] | which bodies a team may send |
 //! | [`images`] | which images a team may use and name |
@@ -25,6 +26,7 @@ pub mod accounts;
 pub mod assignment;
 pub mod binds;
 pub mod builder;
+pub mod conflicts;
 pub mod container;
 pub mod images;
 #[cfg(test)]

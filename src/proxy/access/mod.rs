@@ -5,6 +5,7 @@
 //! | `action.rs` | checks a request's permission, and starts its audit entry |
 //! | `containers.rs`, `images.rs`, `objects.rs`, `swarm.rs` | confine a team's request to its objects |
 //! | `builder` | runs a team's builds on its own builder |
+//! | `errors.rs` | keeps other owners' objects out of errors |
 //! | `events.rs` | filters event streams |
 //! | `owners.rs` | adds the team to inspects, filters lists by it, and checks an admin's creates |
 //! | `withdrawn.rs` | keeps a team out of containers that use a grant which it has lost |
@@ -15,6 +16,7 @@
 mod action;
 pub(crate) mod builder;
 mod containers;
+mod errors;
 mod events;
 mod images;
 mod objects;
@@ -71,6 +73,14 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     if role == ClientRole::Operator && operation == Operation::ServiceUpdate {
         swarm::limit_to_scaling(proxy, &mut exchange).await?;
+    }
+    if let Some(team) = &team
+        && matches!(
+            operation,
+            Operation::ContainerCreate | Operation::ContainerRename
+        )
+    {
+        return errors::name_container(proxy, team, exchange).await;
     }
     let mut reply = proxy.run_handler(exchange).await?;
     if !reply.status().is_success() || !is_filtered(operation, role) {

@@ -1,0 +1,94 @@
+//! Words the errors about objects that are in a team's way.
+//!
+//! **Invariant**: a team learns that a name, a port or one of its objects is in use, but not by what.
+
+use std::fmt::Display;
+
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Realm, TeamName};
+
+use super::ownership::team_of_id;
+use crate::view::View;
+
+/// Follows the name in an engine's error about a container name, and precedes the ID of the container that has it.
+const NAME_IN_USE: &str = "is already in use by container ";
+
+/// Returns `service web`, or `another owner's service` if the reader is in a team and the object is not.
+pub fn describe(
+    reader: Option<&TeamName>,
+    owner: Option<&TeamName>,
+    kind: &str,
+    name: impl Display,
+) -> String {
+    if reader.is_none() || reader == owner {
+        format!("{kind} {name}")
+    } else {
+        format!("another owner's {kind}")
+    }
+}
+
+/// Removes another owner's container from the error about a taken name. The error may be an engine's.
+pub fn hide_name_holder(view: &View<'_>, team: &TeamName, name: &str, error: ApiError) -> ApiError {
+    let Some((start, holder)) = error.message.split_once(NAME_IN_USE) else {
+        return error;
+    };
+    let owner = match holder.split('"').nth(1).and_then(|id| id.parse().ok()) {
+        Some(id) => team_of_id(view, id),
+        None => {
+            let reserved = view.cluster.placement_named(Realm::DEFAULT, name);
+            reserved.and_then(|placement| placement.team.as_ref())
+        }
+    };
+    if owner == Some(team) {
+        return error;
+    }
+    ApiError::conflict(format!(
+        "{start}is already in use by another owner's container. Choose another name."
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::{World, owner};
+
+    #[test]
+    fn only_a_team_is_not_told_foreign_names() {
+        for (reader, of, expected) in [
+            ("", "shop", "service web"),
+            ("shop", "shop", "service web"),
+            ("shop", "blog", "another owner's service"),
+            ("shop", "", "another owner's service"),
+        ] {
+            assert_eq!(
+                describe(owner(reader).as_ref(), owner(of).as_ref(), "service", "web"),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_name_conflict_shows_only_an_own_holder() {
+        let mut world = World::with_teams(1);
+        let own = world.starts_for("shop", 1, 1, "own", json!({})).id;
+        let foreign = world.starts_for("blog", 1, 2, "foreign", json!({})).id;
+        let shop = owner("shop").unwrap();
+        for (name, holder, is_shown) in [
+            ("own", format!("\"{own}\""), true),
+            ("own", "that is being created".to_owned(), true),
+            ("foreign", format!("\"{foreign}\""), false),
+            ("foreign", "that is being created".to_owned(), false),
+        ] {
+            let error = ApiError::conflict(format!(
+                "The container name \"/{name}\" {NAME_IN_USE}{holder}."
+            ));
+            let message = world
+                .view(|view| hide_name_holder(view, &shop, name, error))
+                .message;
+            assert_eq!(message.contains(&holder), is_shown, "{message}");
+            assert_eq!(message.contains("another owner's"), !is_shown, "{message}");
+        }
+    }
+}
