@@ -64,7 +64,8 @@ pub struct Container {
     pub(super) command: Vec<String>,
     /// Its labels.
     pub labels: Vec<(String, String)>,
-    pub(super) memory_bytes: u64,
+    /// Its memory limit.
+    pub memory_bytes: u64,
     /// Its CPU limit, in billionths of a CPU.
     pub cpu_nanos: u64,
     /// True if it is removed when it exits.

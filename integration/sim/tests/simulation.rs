@@ -1,5 +1,6 @@
 //! Seeds of the simulated world, and scenarios. `SEEDS=n` runs n seeds, starting at `FIRST=k`; `SEED=k` runs one and
 //! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
+//! `TEAMS=1` adds teams to every seed, not only to a third.
 //! `UPDATE=1` rewrites what is expected of the scenarios. `SCRIPT=text` plays only those with that text in their name.
 
 use std::collections::BTreeMap;
@@ -82,8 +83,14 @@ fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
 
 /// Runs the worlds of many seeds, each with the given number of managers.
 fn try_seeds(managers: usize, usual: u64) {
+    let forces_teams = number("TEAMS").is_some_and(|value| value > 0);
+    let run = if forces_teams {
+        flotilla_sim::run_with_teams
+    } else {
+        flotilla_sim::run
+    };
     if let Some(seed) = number("SEED") {
-        let report = simulate(flotilla_sim::run(seed, managers));
+        let report = simulate(run(seed, managers));
         println!("{}", report.trace);
         assert!(report.broken.is_empty(), "{:#?}", report.broken);
         return;
@@ -109,9 +116,11 @@ fn try_seeds(managers: usize, usual: u64) {
                 1 => "nothing",
                 _ => "several",
             };
-            let replay =
-                format!("replay: SEED={seed} cargo test -p flotilla-sim --test simulation {test}");
-            let report = with_watchdog(&replay, || simulate(flotilla_sim::run(seed, managers)));
+            let teams = if forces_teams { "TEAMS=1 " } else { "" };
+            let replay = format!(
+                "replay: {teams}SEED={seed} cargo test -p flotilla-sim --test simulation {test}"
+            );
+            let report = with_watchdog(&replay, || simulate(run(seed, managers)));
             crashes.fetch_add(report.crashes, Ordering::Relaxed);
             refusals.fetch_add(u64::from(report.refused.is_some()), Ordering::Relaxed);
             for effect in report.effects.keys() {
@@ -140,7 +149,7 @@ fn try_seeds(managers: usize, usual: u64) {
 
 #[test]
 fn a_seed_is_deterministic() {
-    for (seed, managers) in [(0, 1), (1, 1), (2, 1), (7, 1), (3, 3)] {
+    for (seed, managers) in [(0, 1), (1, 1), (2, 1), (7, 1), (8, 1), (3, 3)] {
         let world = || simulate(flotilla_sim::run(seed, managers));
         let (first, second) = (world(), world());
         let differs = first

@@ -13,10 +13,12 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 
+use crate::isolation::names::CLIENT_PREFIX;
 use crate::world::World;
 
 mod images;
 mod networks;
+mod prunes;
 mod services;
 mod volumes;
 
@@ -53,6 +55,14 @@ impl Reply {
                 format!("{} {}", status.as_u16(), without_ids(&message(body)))
             }
             Self::Received(status, _) => status.as_u16().to_string(),
+        }
+    }
+
+    /// Returns the ID of the object that a successful request has created.
+    pub(super) fn created_id(&self) -> Option<String> {
+        match self {
+            Self::Received(status, body) if status.is_success() => id(body),
+            _ => None,
         }
     }
 
@@ -213,6 +223,14 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// Returns a client of the same cluster that is a deployer of this team.
+    pub(super) fn as_deployer(&self, team: &str) -> Self {
+        Self {
+            name: format!("{CLIENT_PREFIX}{team}"),
+            world: Arc::clone(&self.world),
+        }
+    }
+
     /// Creates a container. Also returns its ID on success.
     pub(super) async fn create(&self, options: &ContainerOptions) -> (Reply, Option<String>) {
         let action = Action::Create {
@@ -236,10 +254,7 @@ impl Client {
         let shown = options.name.as_deref().unwrap_or("(any)");
         let what = format!("create {shown}");
         let response = self.act(action, &what, Method::POST, &target, body).await;
-        let created = match &response {
-            Reply::Received(status, body) if status.is_success() => id(body),
-            _ => None,
-        };
+        let created = response.created_id();
         (response, created)
     }
 
@@ -436,7 +451,26 @@ impl Client {
             Value::Null => Bytes::new(),
             body => Bytes::from(body.to_string()),
         };
-        self.send_bytes(method, target, body, None).await
+        let response = self.send_bytes(method, target, body.clone(), None).await;
+        self.check_revealed(target, &body, &response);
+        response
+    }
+
+    /// Records a violation if a response to a team has the name or the ID of another owner's object.
+    fn check_revealed(&self, target: &str, body: &[u8], response: &Reply) {
+        let (Some(team), Reply::Received(_, text)) =
+            (self.name.strip_prefix(CLIENT_PREFIX), response)
+        else {
+            return;
+        };
+        let request = format!("{target} {}", String::from_utf8_lossy(body));
+        let text = String::from_utf8_lossy(text);
+        let revealed = self.world.ledger.revealed(team, &request, &text);
+        if !revealed.is_empty() {
+            let text = text.trim_end();
+            let what = format!("{request} reveals {revealed:?} to team {team}: {text:.400}");
+            self.world.steps.record_violation(what);
+        }
     }
 
     /// Sends a request with any body, and optionally a report about the client's files.
@@ -487,7 +521,12 @@ impl Client {
     }
 }
 
-fn nanos(cpus: f64) -> u64 {
+/// Returns the query parameter for one filter. `value` must need no percent-encoding.
+pub(super) fn filter(key: &str, value: &str) -> String {
+    format!("filters=%7B%22{key}%22%3A%5B%22{value}%22%5D%7D")
+}
+
+pub(super) fn nanos(cpus: f64) -> u64 {
     (cpus * 1e9) as u64
 }
 

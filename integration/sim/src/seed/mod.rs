@@ -6,6 +6,7 @@
 mod clocks;
 mod protection;
 mod steady;
+mod teams;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +20,12 @@ use raft_store::sim::SeededRng;
 
 use self::protection::Protection;
 use self::steady::{LATENCY, Steady};
+use self::teams::Teams;
 use crate::client::{Client, ContainerOptions, Reply};
 use crate::faults::Effect;
 use crate::focus::{Focus, Frequent};
 use crate::host::Rates;
+use crate::isolation;
 use crate::link::Condition;
 use crate::steps::Crash;
 use crate::user::{IMAGES, NAMES, NETWORKS, PORTS, User, VOLUMES};
@@ -67,16 +70,22 @@ pub(super) fn start_time() -> Timestamp {
 
 /// Simulates one seed. Requires a single-threaded runtime with a paused clock.
 pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
-    Box::pin(run_seed(seed, managers))
+    Box::pin(run_seed(seed, managers, false))
 }
 
-async fn run_seed(seed: u64, managers: usize) -> Report {
+/// Like [`run`], with teams even if the seed has none.
+pub fn run_with_teams(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
+    Box::pin(run_seed(seed, managers, true))
+}
+
+async fn run_seed(seed: u64, managers: usize, forces_teams: bool) -> Report {
     let _clock = clock::simulate(start_time(), seed);
     let mut rng = SeededRng::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
     let has_overlay = seed % 8 == 5;
     let is_steady = seed % 8 == 7;
     let has_services = seed % 8 == 1 || is_steady;
     let has_protection = seed % 8 == 3;
+    let has_teams = forces_teams || (!is_steady && teams::is_drawn(seed));
     let focus = Focus::of(seed, has_services);
     let engines = 1 + rng.below(3) + u64::from(is_steady || has_protection);
     let world = World::new(WorldConfig {
@@ -89,6 +98,10 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
     for ((host, image), number) in world.hosts.iter().rev().cycle().zip(IMAGES).zip(1..) {
         host.engine.build(number, image);
     }
+    let admin = Client {
+        name: "operator".to_owned(),
+        world: Arc::clone(&world),
+    };
     let seed_run = SeedRun {
         world: Arc::clone(&world),
         has_services,
@@ -96,6 +109,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
         has_overlay: has_overlay || seed % 32 == 15,
         is_steady,
         has_protection,
+        teams: has_teams.then(|| Teams::new(admin, seed, has_services)),
         has_bad_network: seed % 5 == 3,
         clock_seed: (seed % 7 == 2).then_some(seed.rotate_left(17)),
         is_dense: seed >= FIRST_DENSE_SEED,
@@ -171,6 +185,8 @@ struct SeedRun {
     is_steady: bool,
     /// One seed in eight has a [protected](protection) volume.
     has_protection: bool,
+    /// A third of the worlds that are not steady have [teams].
+    teams: Option<Teams>,
     /// In every fifth of the other worlds, the links between managers and hosts fail too.
     has_bad_network: bool,
     /// In every seventh world that is not steady, the managers have [wrong clocks](clocks).
@@ -192,6 +208,7 @@ impl SeedRun {
             self.keep_replaced_for(time).await;
         }
         let protection = self.protect(rng).await;
+        let deployers = OptionFuture::from(self.teams.as_ref().map(Teams::run));
         if self.is_steady {
             let steady = Steady {
                 client: self.client("operator"),
@@ -199,6 +216,8 @@ impl SeedRun {
                 has_overlay: self.has_overlay,
             };
             steady.execute().await;
+            // Afterwards, because the steady workload must be all that runs when it is protected.
+            deployers.await;
         } else {
             let mut keepers = SeededRng::new(rng.clone().next_u64().rotate_left(32));
             let keeper_faults =
@@ -206,11 +225,12 @@ impl SeedRun {
             let mut jumps = self.clock_seed.map(SeededRng::new);
             let jumps =
                 OptionFuture::from(jumps.as_mut().map(|it| clocks::disturb(&self.world, it)));
-            join4(
+            join5(
                 self.churn(rng),
                 self.network_faults(network),
                 keeper_faults,
                 jumps,
+                deployers,
             )
             .await;
         }
@@ -671,6 +691,9 @@ impl SeedRun {
         }
         if self.has_services {
             violations.extend(service_violations(&self.client("last")).await);
+        }
+        if self.teams.is_some() {
+            violations.extend(isolation::settled::violations(&self.client("last")).await);
         }
         violations
     }

@@ -11,6 +11,7 @@ use raft_store::sim::SeededRng;
 
 use crate::client::{Client, ContainerOptions};
 use crate::focus::{self, Focus, Subject};
+use crate::isolation::names::is_reserved;
 use crate::seed::millis;
 
 /// The names that clients give to containers: few, so that they collide.
@@ -312,7 +313,7 @@ impl User {
         }
         let mut listed = self.client.list().await?;
         // Skip task containers: the cluster removes them without an entry in the history.
-        listed.retain(|(_, name)| !name.contains('.'));
+        listed.retain(|(_, name)| !name.contains('.') && !is_reserved(name));
         let number = self.rng.below(listed.len().max(1) as u64);
         let (id, _) = listed.get(usize::try_from(number).ok()?)?;
         Some(id.clone())

@@ -26,6 +26,8 @@ use self::machine::{Machine, MachineState, Server};
 use crate::faults::Effect;
 use crate::history::History;
 use crate::host::Host;
+use crate::isolation::ledger::Ledger;
+use crate::isolation::names::CLIENT_PREFIX;
 use crate::lineage::Lineage;
 use crate::managers::PeerLinks;
 use crate::network::End;
@@ -87,6 +89,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Arc<Host>>,
     pub(super) history: History,
     pub(super) lineage: Lineage,
+    pub(super) ledger: Ledger,
     pub(super) cluster: ClusterId,
     process: Process,
     machines: Vec<Machine>,
@@ -143,6 +146,7 @@ impl World {
             hosts,
             history: History::default(),
             lineage: Lineage::default(),
+            ledger: Ledger::default(),
             process,
             rng: Mutex::new(rng),
             state: Mutex::new(State {
@@ -173,7 +177,7 @@ impl World {
         let mut candidates = after.iter().chain(before);
         let machine = candidates.find(|machine| machine.serves())?;
         let mut caller = flotilla_model::Caller::local();
-        if let Some(team) = client.strip_prefix("team-") {
+        if let Some(team) = client.strip_prefix(CLIENT_PREFIX) {
             (caller.role, caller.team) = (flotilla_model::ClientRole::Deployer, team.parse().ok());
         }
         machine.connect(|there, server| {

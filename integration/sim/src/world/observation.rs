@@ -42,6 +42,9 @@ impl World {
         for violation in state_diff::violations(&before, now) {
             self.steps.record_violation(violation);
         }
+        for violation in self.ledger.note(&before, now) {
+            self.steps.record_violation(violation);
+        }
         let contents = self.contents();
         for violation in checker::contents(&contents) {
             self.steps.record_violation(violation);
