@@ -71,7 +71,9 @@ impl Services {
                     false => read.name.clone(),
                     true => free_service_name(cluster),
                 };
-                let mut wanted = self.specs(cluster).wanted(&spec, &read, &name, None)?;
+                let mut wanted = self
+                    .specs(cluster, caller)
+                    .wanted(&spec, &read, &name, None)?;
                 wanted.registry_auth.clone_from(&registry_auth);
                 let command = Command::AddService {
                     service,
@@ -101,7 +103,9 @@ impl Services {
                 let command = Command::UpdateService {
                     service: id,
                     version,
-                    change: self.specs(cluster).change(id, &update, sealed.clone())?,
+                    change: self
+                        .specs(cluster, caller)
+                        .change(id, &update, sealed.clone())?,
                 };
                 let proposal = Proposal::new(request, caller.clone(), command);
                 Ok::<_, Error>((proposal, ()))
@@ -119,9 +123,14 @@ impl Services {
             .await
     }
 
-    fn specs<'a>(&self, cluster: &'a Cluster) -> Specs<'a, impl Fn(Protocol, u16) -> bool> {
+    fn specs<'a>(
+        &self,
+        cluster: &'a Cluster,
+        caller: &'a Caller,
+    ) -> Specs<'a, impl Fn(Protocol, u16) -> bool> {
         Specs {
             cluster,
+            team: caller.team.as_ref(),
             is_port_avoided: move |protocol, number| self.core.is_port_avoided(protocol, number),
         }
     }

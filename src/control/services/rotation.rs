@@ -18,7 +18,7 @@ use flotilla_planner::view::View;
 use flotilla_planner::view::services;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
-use flotilla_state::{Cluster, Command, NewFile};
+use flotilla_state::{Cluster, Command, NewFile, Object};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
 use raft_store::Blob;
@@ -52,7 +52,7 @@ impl Services {
             let (new, blob) = self.next_generation(known, data).await?;
             let request = RequestId::from_bytes(clock::random_bytes());
             let decide = |cluster: &Arc<Cluster>| {
-                let plan = plan(cluster, &new, signal.is_some())?;
+                let plan = plan(cluster, caller.team.as_ref(), &new, signal.is_some())?;
                 let command = Command::RotateFile {
                     from: known.id,
                     new: new.clone(),
@@ -65,12 +65,15 @@ impl Services {
             let (_, plan) = self.core.term().log.decide(decide).await?;
             let missed = match signal {
                 Some(signal) => {
-                    self.reload_services(&plan, &new, signal, new.id == known.id)
+                    self.reload_services(&plan, &new, signal, new.id == known.id, caller)
                         .await?
                 }
                 None => Vec::new(),
             };
-            let mut services: Vec<_> = plan.into_values().collect();
+            let visible = plan
+                .into_iter()
+                .filter(|(id, _)| self.is_visible(*id, caller));
+            let mut services: Vec<_> = visible.map(|(_, service)| service).collect();
             services.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(Rotation { services, missed })
         })
@@ -102,11 +105,26 @@ impl Services {
         new: &NewFile,
         signal: &str,
         is_repeated: bool,
+        caller: &Caller,
     ) -> Result<Vec<String>, Error> {
         let services = rotated_by(plan, RotatedBy::Signal);
         let reloads = services.map(|it| self.reload_service(it, new, signal, is_repeated));
-        let missed: Result<Vec<_>, _> = join_all(reloads).await.into_iter().collect();
-        Ok(missed?.concat())
+        let outcomes = join_all(reloads).await;
+        let mut missed = Vec::new();
+        for (service, outcome) in rotated_by(plan, RotatedBy::Signal).zip(outcomes) {
+            if self.is_visible(service, caller) {
+                missed.extend(outcome?);
+            } else if !outcome.is_ok_and(|tasks| tasks.is_empty()) {
+                missed.push(
+                    "another owner's service: not all its tasks have the new data".to_owned(),
+                );
+            }
+        }
+        Ok(missed)
+    }
+
+    fn is_visible(&self, service: ServiceId, caller: &Caller) -> bool {
+        caller.sees(self.core.cluster().owner_of(&Object::Service(service)))
     }
 
     /// Reloads one task, and the others once that one has kept running.

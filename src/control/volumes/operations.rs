@@ -25,6 +25,7 @@ use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::{
     Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
+use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
@@ -310,7 +311,7 @@ impl Volumes {
                 locks.push(self.locks.for_removal(host.info.id).await);
             }
             let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
-            self.expect_unmounted(name, on.clone(), removal.is_partial)
+            self.expect_unmounted(name, on.clone(), removal.is_partial, caller)
                 .await?;
             let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
             if let Some(host) = down.first().filter(|_| !removal.force) {
@@ -369,7 +370,8 @@ impl Volumes {
                 if let Some(error) = unanswered {
                     return Err(error.into());
                 }
-                self.expect_unmounted(name, on, removal.is_partial).await?;
+                self.expect_unmounted(name, on, removal.is_partial, caller)
+                    .await?;
                 let why = format!("remove {name}: volume is in use");
                 return Err(Error::Conflict(why));
             }
@@ -438,19 +440,22 @@ impl Volumes {
         name: &str,
         mut nodes: BTreeSet<NodeId>,
         is_partial: bool,
+        caller: &Caller,
     ) -> Result<(), Error> {
         let cluster = self.core.cluster();
         if let Some(volume) = cluster.volume(Realm::DEFAULT, name).filter(|_| !is_partial) {
             nodes.extend(volume.location.nodes());
         }
+        // The users, each with whether the caller may see it.
         let mut in_use = Vec::new();
         for node in nodes {
             let mounts = |volumes: &[String]| volumes.iter().any(|volume| volume == name);
             for user in cluster.placements_on(node).filter(|p| mounts(&p.volumes)) {
+                let is_visible = caller.sees(user.team.as_ref());
                 match user.container {
-                    None => in_use.push(user.name.clone()),
+                    None => in_use.push((user.name.clone(), is_visible)),
                     Some(id) if self.cleanup.confirm_exists(node, id).await => {
-                        in_use.push(id.to_string())
+                        in_use.push((id.to_string(), is_visible))
                     }
                     Some(_) => {
                         let request = user.request;
@@ -463,19 +468,24 @@ impl Volumes {
                 let id = user.id.to_string();
                 let is_kept = self.core.view(|view| view.kept(&user).is_some());
                 if !is_kept
-                    && !in_use.contains(&id)
+                    && in_use.iter().all(|(known, _)| *known != id)
                     && self.cleanup.confirm_exists(node, user.id).await
                 {
-                    in_use.push(id);
+                    in_use.push((id, caller.sees(team_of(&cluster, &user))));
                 }
             }
         }
         if in_use.is_empty() {
             return Ok(());
         }
+        let visible = in_use.iter().filter(|(_, is_visible)| *is_visible);
+        let mut users: Vec<_> = visible.map(|(user, _)| user.as_str()).collect();
+        if users.is_empty() {
+            users.push("another owner's container");
+        }
         Err(Error::Conflict(format!(
             "remove {name}: volume is in use - [{}]",
-            in_use.join(", ")
+            users.join(", ")
         )))
     }
 

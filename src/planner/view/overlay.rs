@@ -13,6 +13,8 @@ use flotilla_state::is_full_for;
 use flotilla_switch_protocol::tunnel::{self, Encryption};
 
 use super::View;
+use crate::access::conflicts::describe;
+use crate::access::ownership::team_of;
 use crate::overlay::protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
 use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
 use crate::overlay::{Program, SwitchImage};
@@ -452,11 +454,15 @@ pub fn address_conflict(
         };
         let mut others = running_in(view, network.id);
         let holder = others.find(|one| one.id != container.id && has_it(one))?;
+        let (reader, owner) = (
+            team_of(view.cluster, container),
+            team_of(view.cluster, &holder),
+        );
+        let place = format!("{} on node {}", holder.name(), holder.host.name);
         Some(format!(
-            "address {address} of network {} is in use by container {} on node {}",
+            "address {address} of network {} is in use by {}",
             network.name,
-            holder.name(),
-            holder.host.name
+            describe(reader, owner, "container", place)
         ))
     };
     invalid_address_reason(network, address).or_else(is_in_use)
@@ -470,9 +476,11 @@ pub fn why_not_started(view: &View<'_>, container: &Container) -> Option<String>
         address_conflict(view, network, its.chosen?, container)
     });
     let reserved = || {
-        let name = &moves::replacement_needing_port(view, container)?.name;
+        let holder = moves::replacement_needing_port(view, container)?;
+        let reader = team_of(view.cluster, container);
+        let holder = describe(reader, holder.team.as_ref(), "container", &holder.name);
         Some(format!(
-            "a host port of this container is reserved for container {name}, which is being rescheduled"
+            "a host port of this container is reserved for {holder}, which is being rescheduled"
         ))
     };
     taken

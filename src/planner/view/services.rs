@@ -15,6 +15,7 @@ use flotilla_model::{
 use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
+use crate::access::conflicts::describe;
 use crate::scheduler::why_reserved;
 
 /// Part of the status message of a task that was added to spread its service again.
@@ -217,6 +218,7 @@ pub fn nodes_needing_port(view: &View<'_>, protocol: Protocol, number: u16) -> B
 }
 
 fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
+    let team = placement.team.as_ref();
     let mut ports = placement.ports.iter();
     ports.find_map(|claim| {
         let PublishedPort {
@@ -225,12 +227,12 @@ fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
         let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
         let Some(service) = view.cluster.service_at(protocol, number) else {
             let is_chosen_by_user = matches!(claim.origin, PortOrigin::Requested | PortOrigin::Waiting);
-            return why_reserved(view.cluster, protocol, number).filter(|_| is_chosen_by_user);
+            return why_reserved(view.cluster, team, protocol, number).filter(|_| is_chosen_by_user);
         };
         (is_match && !placement.belongs_to_task()).then(|| {
             format!(
-                "port {number}/{protocol} is already in use by service {}, on all managers: publish another port",
-                service.name
+                "port {number}/{protocol} is already in use by {}, on all managers: publish another port",
+                describe(team, service.team.as_ref(), "service", &service.name)
             )
         })
     })

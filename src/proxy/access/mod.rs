@@ -43,6 +43,7 @@ use crate::forward::reply::{self, Outcome, Reply};
 
 pub(crate) use action::{Action, fields_as_text};
 pub(crate) use containers::{check_hijack, container_reference, own_reference};
+pub(crate) use errors::error_for;
 pub(crate) use events::Audience;
 
 /// Maximum size of a response from which something is hidden.

@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Node, tag_name};
-use flotilla_model::{NodeId, Realm};
+use flotilla_model::{NodeId, Realm, TeamName};
 use flotilla_state::{ImageRemoval, deferred};
 use serde::{Deserialize, Serialize};
 
+use crate::access::conflicts;
+use crate::access::ownership::team_of;
 use crate::view::{View, images};
 
 /// An engine's record of a removed name or image.
@@ -89,11 +91,17 @@ impl Removal {
         })
     }
 
-    /// Rejects a removal that would delete an unintended image, or one that another node must keep.
-    pub fn check(&self, view: &View<'_>, removal: ImageRemoval) -> Result<(), ApiError> {
+    /// Rejects a removal that would delete an unintended image, or one that another node must keep. `team` is the
+    /// client's.
+    pub fn check(
+        &self,
+        view: &View<'_>,
+        team: Option<&TeamName>,
+        removal: ImageRemoval,
+    ) -> Result<(), ApiError> {
         self.check_no_image_lost(view)?;
         let mut targets = self.targets.iter();
-        targets.try_for_each(|target| target.check_removable(view, &self.reference, removal))
+        targets.try_for_each(|target| target.check_removable(view, team, &self.reference, removal))
     }
 
     /// Rejects a name or ID prefix that matches different images, if one of them would be lost.
@@ -175,6 +183,7 @@ impl Target {
     fn check_removable(
         &self,
         view: &View<'_>,
+        team: Option<&TeamName>,
         reference: &str,
         removal: ImageRemoval,
     ) -> Result<(), ApiError> {
@@ -184,20 +193,25 @@ impl Target {
         }
         let users = images::image_users(view, &self.node, &self.id);
         let running = users.iter().find(|user| user.state.is_up());
-        let user = running
-            .or(users.first())
-            .map(|user| short(&user.id.to_string()));
+        let user = running.or(users.first()).map(|user| {
+            conflicts::describe(
+                team,
+                team_of(view.cluster, user),
+                "container",
+                short(&user.id.to_string()),
+            )
+        });
         let image = short(self.id.trim_start_matches("sha256:"));
         let why = match (&self.name, user) {
             (Some(_), Some(user)) if !removal.force => format!(
-                "unable to remove repository reference \"{reference}\" (must force) - container {user} is using its \
+                "unable to remove repository reference \"{reference}\" (must force) - {user} is using its \
                  referenced image {image}"
             ),
             (None, Some(user)) if running.is_some() => format!(
-                "unable to delete {image} (cannot be forced) - image is being used by running container {user}"
+                "unable to delete {image} (cannot be forced) - image is being used by running {user}"
             ),
             (None, Some(user)) if !removal.force => format!(
-                "unable to delete {image} (must be forced) - image is being used by stopped container {user}"
+                "unable to delete {image} (must be forced) - image is being used by stopped {user}"
             ),
             _ => return Ok(()),
         };
@@ -361,8 +375,11 @@ mod tests {
     fn an_image_that_a_container_uses_stays_on_all_nodes() {
         let mut world = World::with_images(&["aa=it:1", "aa=it:1"]);
         let check = |world: &World, name: &str, removal: ImageRemoval, expected: &str| {
-            let outcome =
-                world.view(|view| Removal::of(view, name).expect("known").check(view, removal));
+            let outcome = world.view(|view| {
+                Removal::of(view, name)
+                    .expect("known")
+                    .check(view, None, removal)
+            });
             let why = outcome.err().map(|error| error.message).unwrap_or_default();
             assert!(
                 why.contains(expected) && why.is_empty() == expected.is_empty(),

@@ -9,16 +9,17 @@ use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::{self, TaskFile};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService};
-use flotilla_model::{ServiceId, Task};
+use flotilla_model::{ServiceId, Task, TeamName};
 use flotilla_state::{Cluster, NewFile};
 
 use crate::requests::Error;
 use crate::requests::services::spec_change::read;
 use crate::view::{TaskObservation, View, services};
 
-/// Chooses the rotation method for each service that uses the file.
+/// Chooses the rotation method for each service that uses the file. `team` is the client's.
 pub fn plan(
     cluster: &Cluster,
+    team: Option<&TeamName>,
     new: &NewFile,
     by_signal: bool,
 ) -> Result<BTreeMap<ServiceId, RotatedService>, Error> {
@@ -28,7 +29,13 @@ pub fn plan(
         let by = if spec.mode.is_job() {
             RotatedBy::NextRun
         } else if by_signal {
-            check_replaceable(cluster, new, &spec)?;
+            let checked = check_replaceable(cluster, new, &spec);
+            if checked.is_err() && team.is_some() && service.team.as_ref() != team {
+                return Err(Error::Conflict(
+                    "another owner's service cannot get the data while its tasks run: rotate without a signal".to_owned(),
+                ));
+            }
+            checked?;
             RotatedBy::Signal
         } else if service.spec.files.contains(&new.id) {
             RotatedBy::Nothing

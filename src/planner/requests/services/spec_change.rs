@@ -13,12 +13,13 @@ use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_spec::TaskSpec;
 use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
-    ServicePort, VersionedSpec, with_replicas,
+    ServicePort, TeamName, VersionedSpec, with_replicas,
 };
 use flotilla_state::{
     Cluster, DesiredService, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, ServiceChange,
 };
 
+use crate::access::conflicts::describe;
 use crate::requests::Error;
 use crate::scheduler::why_reserved;
 
@@ -55,6 +56,8 @@ impl ServiceUpdate {
 pub struct Specs<'a, F> {
     /// The state.
     pub cluster: &'a Cluster,
+    /// The client's team.
+    pub team: Option<&'a TeamName>,
     /// Returns true if another process on a manager's machine uses the port.
     pub is_port_avoided: F,
 }
@@ -222,7 +225,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     ) -> Result<(), Error> {
         let (protocol, number) = (port.protocol, port.published);
         let mut known = before.iter().flat_map(|before| &before.ports);
-        match why_reserved(self.cluster, protocol, number) {
+        match why_reserved(self.cluster, self.team, protocol, number) {
             Some(why) if !known.any(|it| it.published == number) => Err(Error::Conflict(why)),
             _ => Ok(()),
         }
@@ -245,7 +248,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             port.is_routed = true;
             let all = self.cluster.services_at(port.protocol, port.published);
             for other in all.filter(|other| other.name != name) {
-                check_shared(port.published, entry, other)?;
+                check_shared(self.team, port.published, entry, other)?;
             }
         }
         Ok(ports)
@@ -276,15 +279,21 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     }
 }
 
-fn check_shared(port: u16, entry: &IngressSpec, other: &Service) -> Result<(), Error> {
-    let (its, name) = (other.spec.entry(), &other.name);
+fn check_shared(
+    team: Option<&TeamName>,
+    port: u16,
+    entry: &IngressSpec,
+    other: &Service,
+) -> Result<(), Error> {
+    let its = other.spec.entry();
+    let holder = describe(team, other.team.as_ref(), "service", &other.name);
     let why = match entry.routes.iter().find(|route| its.routes.contains(route)) {
         Some(route) => {
-            format!("the route {route} on port {port} is already in use by service {name}")
+            format!("the route {route} on port {port} is already in use by {holder}")
         }
         None if its.listen == entry.listen || its.routes.is_empty() => return Ok(()),
         None => {
-            format!("port {port} is shared with service {name}, so both need the same {LISTEN}")
+            format!("port {port} is shared with {holder}, so both need the same {LISTEN}")
         }
     };
     Err(Error::Conflict(why))
@@ -367,6 +376,7 @@ mod tests {
     fn specs(world: &World) -> Specs<'_, fn(Protocol, u16) -> bool> {
         Specs {
             cluster: &world.cluster,
+            team: None,
             is_port_avoided: |_, number| number == 30_001,
         }
     }

@@ -4,11 +4,14 @@
 
 use api_compat::containers::create::{Body, HostPort, PortChoice};
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
-use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, Service, Task};
+use flotilla_model::{
+    NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, Service, Task, TeamName,
+};
 use flotilla_state::task_ports::{self, TaskPort};
 use flotilla_state::{Cluster, Reservation, TASK_PORTS};
 use jiff::SignedDuration;
 
+use crate::access::conflicts::describe;
 use crate::scheduler::{Random, Unplaceable};
 use crate::view::View;
 
@@ -81,10 +84,15 @@ pub(super) fn assign(
 }
 
 /// Returns why users cannot publish this number themselves.
-pub fn why_reserved(cluster: &Cluster, protocol: Protocol, number: u16) -> Option<String> {
+pub fn why_reserved(
+    cluster: &Cluster,
+    reader: Option<&TeamName>,
+    protocol: Protocol,
+    number: u16,
+) -> Option<String> {
     let owner = task_ports::owner(cluster, number).filter(|it| it.protocol == protocol)?;
     let service = match cluster.service(owner.service) {
-        Some(service) => format!("service {}", service.name),
+        Some(service) => describe(reader, service.team.as_ref(), "service", &service.name),
         None if is_forgotten(cluster, owner) && are_routes_current(cluster) => return None,
         None => "a removed service".to_owned(),
     };

@@ -42,8 +42,9 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let call = EngineCall::delete(target).at(exchange.version);
     let caller = exchange.peer.caller.clone();
     drop(exchange);
-    if proxy.fleet.only().is_none() {
-        manager.view(|view| removal.check(view, options))?;
+    // A single engine checks this itself, but would name other owners' containers.
+    if proxy.fleet.only().is_none() || caller.team.is_some() {
+        manager.view(|view| removal.check(view, caller.team.as_ref(), options))?;
     }
     let targets = removal.targets.into_iter();
     let (up, mut lost): (Vec<_>, Vec<_>) = targets.partition(|target| target.node.is_up());

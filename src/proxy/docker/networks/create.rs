@@ -10,9 +10,10 @@ use http::StatusCode;
 
 use super::pass_through_host;
 use crate::Proxy;
+use crate::access::error_for;
 use crate::docker::projects;
 use crate::forward::exchange::Exchange;
-use crate::forward::reply::{self, Outcome, from_manager};
+use crate::forward::reply::{self, Outcome};
 use crate::forward::{forward, nodes, with_query};
 
 const SWARM_SCOPE_WARNING: &str =
@@ -60,10 +61,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     projects::check_single_project(proxy, team, create.label(labels::COMPOSE_PROJECT))?;
     let new = manager.view(|view| new_network::record(view, &create, place, &body))?;
     let request = exchange.attempt.request;
-    let created = manager
-        .networks
-        .create_network(new, request, &exchange.peer.caller);
-    let id = created.await.map_err(from_manager)?;
+    let caller = &exchange.peer.caller;
+    let created = manager.networks.create_network(new, request, caller);
+    let id = created
+        .await
+        .map_err(|error| error_for(proxy, caller, error))?;
     let created = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
     Ok(reply::json(StatusCode::CREATED, created))
 }

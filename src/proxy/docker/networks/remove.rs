@@ -7,19 +7,22 @@ use http::StatusCode;
 
 use super::lookup::{find, not_found};
 use crate::Proxy;
+use crate::access::error_for;
 use crate::docker::swarm;
 use crate::forward::exchange::Exchange;
-use crate::forward::reply::{self, Outcome, from_engine, from_manager};
+use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{nodes, with_query};
 
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name();
     let places = match proxy.manager.view(|view| find(view, reference))? {
         ResolvedNetwork::Cluster(network) => {
-            swarm::until_tasks_have_left(proxy, &network).await?;
             let caller = &exchange.peer.caller;
+            swarm::until_tasks_have_left(proxy, &network, caller).await?;
             let removed = proxy.manager.networks.remove_network(network.id, caller);
-            removed.await.map_err(from_manager)?;
+            removed
+                .await
+                .map_err(|error| error_for(proxy, caller, error))?;
             return Ok(reply::status(StatusCode::NO_CONTENT));
         }
         ResolvedNetwork::Engines(places) => places,

@@ -19,6 +19,7 @@ use http::StatusCode;
 
 use super::lookup::{Named, find};
 use crate::Proxy;
+use crate::access::error_for;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_manager};
 
@@ -122,8 +123,9 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
 async fn remove(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
     let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
     let services = &proxy.manager.services;
-    let removed = services.remove_file(known.id, &exchange.peer.caller);
-    removed.await.map_err(from_manager)?;
+    let caller = &exchange.peer.caller;
+    let removed = services.remove_file(known.id, caller).await;
+    removed.map_err(|error| error_for(proxy, caller, error))?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 

@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{Network, Owner, Placement};
+use flotilla_model::{Caller, Network, Owner, Placement};
 use flotilla_planner::view::{View, networks};
 use flotilla_runtime::wait::{next, wait_until};
 
 use crate::Proxy;
-use crate::forward::reply::from_manager;
+use crate::access::error_for;
 
 /// Timeout for tasks to stop.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,9 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn until_tasks_have_left(
     proxy: &Proxy,
     network: &Network,
+    caller: &Caller,
 ) -> Result<(), ApiError> {
     let unused = proxy.manager.networks.check_no_service_uses(network.id);
-    unused.map_err(from_manager)?;
+    unused.map_err(|error| error_for(proxy, caller, error))?;
     let have_left = || !proxy.manager.view(|view| is_being_left(view, network));
     let left = wait_until(|| next(proxy.manager.watch()), have_left);
     // After a timeout, the removal's error lists the remaining containers.
