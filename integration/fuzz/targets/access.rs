@@ -1,6 +1,13 @@
-//! The create bodies of a team without grants. None that is accepted gives access to a host.
+//! The input of access control: create bodies, grants, and the names of objects and built images. Each input is tried as
+//! all of them. No body that is accepted from a team without grants gives access to a host.
 
 #![cfg_attr(not(test), no_main)]
+
+// The paths are explicit because tests include this file as a module.
+#[path = "access/names.rs"]
+mod names;
+#[path = "access/owners.rs"]
+mod owners;
 
 use flotilla_model::Team;
 use flotilla_planner::access::container::{Source, judge};
@@ -12,7 +19,16 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
 
 pub(crate) fn check(input: &[u8]) {
     let team = Team::new("shop".parse().expect("a name"));
-    let Ok(body) = judge(&team, input, Source::Client) else {
+    if let Ok(text) = str::from_utf8(input) {
+        names::check_grant(text);
+        names::check_built_image(&team, text);
+    }
+    owners::check(&team, input);
+    check_body(&team, input);
+}
+
+fn check_body(team: &Team, input: &[u8]) {
+    let Ok(body) = judge(team, input, Source::Client) else {
         return;
     };
     let mut sent = body.clone();
@@ -25,7 +41,7 @@ pub(crate) fn check(input: &[u8]) {
     }
     assert_eq!(host_access(&sent["HostConfig"]), None, "{body}");
     // Rescheduling creates a container from the result.
-    let again = judge(&team, body.to_string().as_bytes(), Source::Client);
+    let again = judge(team, body.to_string().as_bytes(), Source::Client);
     assert_eq!(again.ok().as_ref(), Some(&body));
 }
 
