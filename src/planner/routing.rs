@@ -21,6 +21,9 @@ use jiff::Timestamp;
 use crate::acme;
 
 const HTTPS: u16 = 443;
+/// A team's service refers to its certificate as `TEAM/SECRET`, so that it never gets another owner's secret of that
+/// name. No secret has this character in its name.
+const TEAM_SEPARATOR: char = '/';
 
 /// Returns a port in the balancer's terms, or `None` if it does not forward the protocol.
 pub fn port_id(protocol: Protocol, number: u16) -> Option<PortId> {
@@ -115,7 +118,13 @@ pub fn address_of(node: &NodeInfo) -> Option<&str> {
 /// Returns the secret that holds a certificate.
 pub fn certificate(cluster: &Cluster, name: &CertificateName) -> Option<Arc<ServiceFile>> {
     match &name.source {
-        Tls::Secret(secret) => cluster.file_named(Kind::Secret, secret).cloned(),
+        Tls::Secret(secret) => match secret.split_once(TEAM_SEPARATOR) {
+            Some((team, secret)) => {
+                let found = cluster.file_named(Kind::Secret, secret)?;
+                (found.team.as_ref()?.as_str() == team).then(|| Arc::clone(found))
+            }
+            None => cluster.file_named(Kind::Secret, secret).cloned(),
+        },
         Tls::Acme(directory) => acme::secrets(cluster, directory, &name.host).pop(),
     }
 }
@@ -198,7 +207,10 @@ fn http(service: &Service, spec: IngressSpec) -> Http {
             .map(|spec::Route { host, path }| Route { host, path })
             .collect(),
         tls: spec.tls.map(|tls| match tls {
-            spec::Tls::Secret(name) => Tls::Secret(name),
+            spec::Tls::Secret(name) => Tls::Secret(match &service.team {
+                Some(team) => format!("{team}{TEAM_SEPARATOR}{name}"),
+                None => name,
+            }),
             spec::Tls::Acme(directory) => Tls::Acme(directory),
         }),
         backend_protocol: spec.backend_protocol.map(|version| match version {

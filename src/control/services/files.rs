@@ -26,6 +26,7 @@ fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
     let certificate = Some(Tls::Secret(secret.name.clone()));
     let mut services: Vec<_> = cluster
         .services()
+        .filter(|service| service.team.is_none() || service.team == secret.team)
         .filter(|one| one.spec.text.contains(TLS) && one.spec.entry().tls == certificate)
         .map(|service| service.name.clone())
         .collect();

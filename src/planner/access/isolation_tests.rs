@@ -1,13 +1,17 @@
 //! Other owners' objects do not change what a team gets.
 
-use api_compat::extensions::labels::DEPENDS_ON;
+use std::collections::BTreeMap;
+
+use api_compat::extensions::labels::{DEPENDS_ON, TLS};
 use api_compat::protocol::route::Operation;
-use flotilla_model::{ContainerId, ServiceId, Team, VolumeSpec};
-use flotilla_state::{Command, TeamStep};
+use api_compat::swarm::file_spec::Kind;
+use flotilla_model::{BlobId, ContainerId, FileId, Protocol, ServiceId, Team, VolumeSpec};
+use flotilla_state::{Command, NewFile, TeamStep};
 use serde_json::{Value, json};
 
 use super::container::Source;
 use super::{check_references, images, ownership, projects, visibility};
+use crate::routing;
 use crate::view::testing::{CLUSTER, World, network, owner, reservation};
 
 fn shop() -> Team {
@@ -313,5 +317,41 @@ fn a_team_waits_only_for_its_own_services() {
         let service = world.cluster.service_named("web").unwrap();
         let why = world.view(|view| view.unmet_dependency(service, &service.spec.read().unwrap()));
         assert!(why.unwrap().contains(expected), "{team}");
+    }
+}
+
+#[test]
+fn a_teams_service_serves_only_its_own_secret() {
+    for (team, is_served) in [("shop", true), ("blog", false), ("", true)] {
+        let mut world = World::with_teams(1);
+        let secret = NewFile {
+            id: FileId::from_number(1),
+            kind: Kind::Secret,
+            name: "site".to_owned(),
+            labels: BTreeMap::new(),
+            is_template: false,
+            data: BlobId::from_bytes([1; 32]),
+        };
+        world.apply_as("shop", Command::AddFile(secret));
+        let mut web = spec("web", "app");
+        web["Labels"] = json!({TLS: "secret:site"});
+        web["EndpointSpec"] = json!({"Ports": [{"TargetPort": 80, "PublishedPort": 8443}]});
+        let port = json!({"protocol": "tcp", "target": 80, "published": 8443, "is_ingress": true});
+        let wanted =
+            serde_json::from_value(json!({"spec": web.to_string(), "ports": [port]})).unwrap();
+        let (service, name) = (ServiceId::from_number(1), "web".to_owned());
+        world.apply_as(
+            team,
+            Command::AddService {
+                service,
+                name,
+                wanted,
+            },
+        );
+        let id = routing::port_id(Protocol::Tcp, 8443).unwrap();
+        let mut port = routing::service_port(&world.cluster, id, |_| Vec::new()).unwrap();
+        let tls = port.services.remove(0).http.unwrap().tls.unwrap();
+        let found = routing::certificate(&world.cluster, &tls.certificate_for(""));
+        assert_eq!(found.is_some(), is_served, "{team}");
     }
 }
