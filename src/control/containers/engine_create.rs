@@ -16,7 +16,7 @@ use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Image;
 use flotilla_model::{ContainerId, RequestId, SubnetLayout};
-use flotilla_planner::access::check_inherited_labels;
+use flotilla_planner::access::{check_inherited_labels, ownership};
 use flotilla_planner::disks::log_limit::with_log_limit;
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
@@ -204,8 +204,14 @@ fn with_needs(
 ) -> Result<Option<Vec<u8>>, Error> {
     let mut body = parsed(body)?;
     let is_renamed = Cell::new(false);
+    let placement = view.cluster.placement(prepared.request);
+    let team = placement.and_then(|placement| placement.team.as_ref());
     body.set_needs(|reference| {
         let known = scheduler::needed_on(view, prepared.choice.node, reference)?;
+        // The links of endpoints are not checked, because they may name containers that do not exist.
+        if team.is_some_and(|team| ownership::container(view, team, &known).is_err()) {
+            return None;
+        }
         is_renamed.set(true);
         Some(known)
     });
