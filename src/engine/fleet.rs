@@ -439,9 +439,8 @@ impl Fleet {
                 _ => &[],
             };
             if let Ok(line) = event::about_container(&item, action, more, at) {
-                let team = container.label(api_compat::extensions::labels::TEAM);
-                self.ring
-                    .push_for(team.as_deref(), at, &container.host, line.into());
+                let team = container.team_label.as_ref().map(|team| team.as_str());
+                self.ring.push_for(team, at, &container.host, line.into());
             }
         }
     }

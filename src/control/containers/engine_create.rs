@@ -15,7 +15,7 @@ use api_compat::networks::overlay::{pin_mac_addresses, static_addresses};
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Image;
-use flotilla_model::{ContainerId, RequestId, SubnetLayout};
+use flotilla_model::{ContainerId, RequestId, SubnetLayout, TeamName};
 use flotilla_planner::access::{check_inherited_labels, ownership};
 use flotilla_planner::disks::log_limit::with_log_limit;
 use flotilla_planner::overlay::protocol::Subnet;
@@ -68,6 +68,7 @@ pub(crate) fn call(
     if !at_managers.is_empty() {
         managed.push((labels::INGRESS, &at_managers));
     }
+    managed.extend(team_label(view, input, prepared).map(|team| (labels::TEAM, team)));
     for label in inherited_labels(view, input, prepared, &mut body) {
         if managed.iter().all(|(own, _)| *own != label) {
             managed.push((label, ""));
@@ -119,6 +120,27 @@ fn check_for_team(
             .collect();
         check_inherited_labels(view, team, &own, it.raw.get()).map_err(Error::Rejected)
     })
+}
+
+/// Returns the value to set for the label of the container's team. A task's body has none, and a stored create spec may
+/// have that of a former owner.
+fn team_label<'a>(
+    view: &View<'a>,
+    input: &CreateInput<'_>,
+    prepared: &Prepared<'_>,
+) -> Option<&'a str> {
+    let placement = view.cluster.placement(prepared.request)?;
+    // The label is also part of the name of an ingress group, which the container shares with its other replicas.
+    if !placement.belongs_to_task() && !placement.ports.is_empty() {
+        return None;
+    }
+    let has_label = input
+        .wanted
+        .labels
+        .iter()
+        .any(|(name, _)| name == labels::TEAM);
+    let team = placement.team.as_ref().map(TeamName::as_str);
+    team.or(has_label.then_some(""))
 }
 
 fn image_on_node<'a>(

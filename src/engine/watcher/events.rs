@@ -124,7 +124,14 @@ impl Watcher {
         let Some(line) = line else { return };
         match line {
             Ok(line) => {
-                let team = event.team();
+                let team = event.team().or_else(|| {
+                    // The events of networks and volumes have only the ID of their container.
+                    let id = event
+                        .attribute("container")
+                        .filter(|_| event.kind != "container")?;
+                    let container = self.inventory.get(&id.parse().ok()?)?;
+                    Some(container.team_label.as_ref()?.to_string().into())
+                });
                 self.ring.push_for(
                     team.as_deref(),
                     at.saturating_sub(self.clock_ahead_nanos),

@@ -24,7 +24,9 @@ use super::list_item::{
 };
 use super::{NodeInfo, RunState, superseded, tag_name};
 use crate::generic::GenericRequests;
-use crate::{BadId, ContainerId, NetworkId, Protocol, PublishedPort, RequestId, Resources};
+use crate::{
+    BadId, ContainerId, NetworkId, Protocol, PublishedPort, RequestId, Resources, TeamName,
+};
 
 /// Shown instead of the image of a container that no engine has listed yet.
 const UNKNOWN_IMAGE: &str = "(not known)";
@@ -157,6 +159,8 @@ pub struct Container {
     pub signalled: Option<i64>,
     /// The cluster's request that created it, if its labels name one.
     pub request: Option<RequestId>,
+    /// The team in its hidden label. It is outdated after a change of owner, so the state takes precedence.
+    pub team_label: Option<TeamName>,
     /// Set if the cluster has replaced or removed the container while its node was down.
     pub superseded: Option<Box<Superseded>>,
     /// `None` before its first inspect.
@@ -246,7 +250,7 @@ impl Container {
         )?;
         let cluster = head.label(labels::CLUSTER);
         let is_managed = cluster.is_some_and(|cluster| cluster.parse() == Ok(host.cluster));
-        let request = head
+        let request: Option<RequestId> = head
             .label(labels::ID)
             .filter(|_| is_managed)
             .and_then(|request| request.parse().ok());
@@ -273,6 +277,9 @@ impl Container {
             since: Since::default(),
             signalled: None,
             request,
+            team_label: request
+                .and(head.label(labels::TEAM))
+                .and_then(|team| team.parse().ok()),
             superseded: None,
             details: None,
             names: own_names(&head),
