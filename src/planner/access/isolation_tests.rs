@@ -1,10 +1,12 @@
 //! Other owners' objects do not change what a team gets.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api_compat::extensions::labels::{DEPENDS_ON, TLS};
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
+use api_compat::system::event::Event;
 use flotilla_model::{BlobId, ContainerId, FileId, Protocol, ServiceId, Team, VolumeSpec};
 use flotilla_state::{Command, NewFile, TeamStep};
 use serde_json::{Value, json};
@@ -353,5 +355,41 @@ fn a_teams_service_serves_only_its_own_secret() {
         let tls = port.services.remove(0).http.unwrap().tls.unwrap();
         let found = routing::certificate(&world.cluster, &tls.certificate_for(""));
         assert_eq!(found.is_some(), is_served, "{team}");
+    }
+}
+
+#[test]
+fn events_follow_the_state_and_then_the_label() {
+    let mut world = World::with_teams(1);
+    world.starts_for("shop", 1, 1, "own", json!({}));
+    world.starts_for("blog", 1, 2, "foreign", json!({}));
+    world.adds_network_for("shop", 1, "front");
+    world.adds_network_for("", 2, "shared");
+    world.adds_volume_for("shop", VolumeSpec::plain("data"), None);
+    let states = [Arc::new(world.cluster)];
+    let ids = ["01", "02", "03"].map(|digits| digits.repeat(32));
+    let [own, foreign, gone] = ids.each_ref().map(String::as_str);
+    for (kind, actor, container, label, second, expected) in [
+        ("container", own, None, "blog", 0, true),
+        ("container", foreign, None, "shop", 0, false),
+        ("container", gone, None, "shop", 0, true),
+        ("container", gone, None, "", 0, false),
+        ("network", own, None, "", 0, true),
+        ("network", foreign, None, "", 0, false),
+        ("network", own, Some(foreign), "", 0, false),
+        ("network", foreign, Some(own), "", 0, true),
+        ("volume", "data", Some(foreign), "", 0, false),
+        ("volume", "data", Some(gone), "shop", 0, true),
+        ("volume", "data", None, "", 0, true),
+        ("volume", "data", None, "", -60, false),
+    ] {
+        let attributes = container.map_or(json!({}), |id| json!({ "container": id }));
+        let line =
+            json!({"Type": kind, "Actor": {"ID": actor, "Attributes": attributes}}).to_string();
+        let event = Event::parse(line.as_bytes()).unwrap();
+        let (label, at_nanos) = (owner(label), second * 1_000_000_000);
+        let is_own =
+            visibility::is_own_event(&states, &shop().name, &event, label.as_ref(), at_nanos);
+        assert_eq!(is_own, expected, "{line} at {second}");
     }
 }

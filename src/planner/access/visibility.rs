@@ -1,19 +1,22 @@
 //! Limits responses and events to what a team may see.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use api_compat::images::reference::ImageRef;
 use api_compat::networks::list::is_builtin;
 use api_compat::protocol::route::Operation;
-use api_compat::swarm::file_spec::Kind;
 use api_compat::system::event::Event;
-use flotilla_model::{Grant, Realm, Team};
+use flotilla_model::{ContainerId, Grant, Realm, Team, TeamName};
 use flotilla_state::Cluster;
 use serde_json::{Value, json};
 
 use super::schema::{int, text};
 use super::{images, ownership};
 use crate::view::View;
+
+/// How much an event may seem to precede the record of its object, because their times come from different clocks.
+const CLOCK_TOLERANCE_NANOS: i128 = 2_000_000_000;
 
 /// Removes other owners' objects from a successful response. Lists of containers, secrets and configs are limited where
 /// they are made.
@@ -49,23 +52,59 @@ pub fn limit(view: &View<'_>, team: &Team, operation: Operation, response: &mut 
     }
 }
 
-/// Returns true if an event is about one of the team's networks, volumes, services, secrets or configs.
-pub fn is_own_event(cluster: &Cluster, team: &Team, event: &Event<'_>) -> bool {
-    let (id, owner) = (&*event.actor, Some(&team.name));
-    match &*event.kind {
-        "service" => is_own_service(cluster, team, id),
-        "secret" => ownership::file(cluster, team, Kind::Secret, id).is_ok(),
-        "config" => ownership::file(cluster, team, Kind::Config, id).is_ok(),
-        "network" => id
-            .parse()
-            .ok()
-            .and_then(|id| cluster.network(id))
-            .is_some_and(|it| it.team.as_ref() == owner),
-        "volume" => cluster
-            .volume(Realm::DEFAULT, id)
-            .is_some_and(|it| it.team.as_ref() == owner),
-        _ => false,
-    }
+/// Returns true if an event is about one of the team's objects. One with a container, such as a connect or a mount,
+/// belongs to that container's team.
+///
+/// The first of `states` that has the object decides. `label` is the team in the container's label, which counts once
+/// none has it. `at_nanos` is the event's time by the manager's clock.
+pub fn is_own_event(
+    states: &[Arc<Cluster>],
+    team: &TeamName,
+    event: &Event<'_>,
+    label: Option<&TeamName>,
+    at_nanos: i64,
+) -> bool {
+    let container = match &*event.kind {
+        "container" => Some(&*event.actor),
+        "network" | "volume" => event.attribute("container"),
+        _ => None,
+    };
+    let Some(container) = container else {
+        let mut owners = states
+            .iter()
+            .filter_map(|cluster| owner_of_actor(cluster, event, at_nanos));
+        return owners.next().flatten() == Some(team);
+    };
+    let id: Option<ContainerId> = container.parse().ok();
+    let placement = states.iter().find_map(|cluster| {
+        let id = id?;
+        cluster
+            .placement_of(id)
+            .or_else(|| cluster.replacement_of(id))
+    });
+    placement.map_or(label, |placement| placement.team.as_ref()) == Some(team)
+}
+
+/// Returns the owner of an event's service, secret, config, network or volume, or `None` if the state lacks the object.
+fn owner_of_actor<'a>(
+    cluster: &'a Cluster,
+    event: &Event<'_>,
+    at_nanos: i64,
+) -> Option<Option<&'a TeamName>> {
+    let id = &*event.actor;
+    let owner = match &*event.kind {
+        "service" => &cluster.service(id.parse().ok()?)?.team,
+        "secret" | "config" => &cluster.file(id.parse().ok()?)?.team,
+        "network" => &cluster.network(id.parse().ok()?)?.team,
+        "volume" => {
+            // Volumes have no IDs, so an older event is about an earlier volume of this name.
+            let volume = cluster.volume(Realm::DEFAULT, id)?;
+            let age = i128::from(at_nanos) - volume.created.as_nanosecond();
+            (age >= -CLOCK_TOLERANCE_NANOS).then_some(&volume.team)?
+        }
+        _ => return None,
+    };
+    Some(owner.as_ref())
 }
 
 fn is_own_service(cluster: &Cluster, team: &Team, id: &str) -> bool {

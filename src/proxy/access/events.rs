@@ -43,11 +43,12 @@ impl Audience {
         let Some(name) = &self.caller.team else {
             return true;
         };
-        let is_own = |cluster: &Arc<Cluster>| {
-            cluster
-                .team(name)
-                .is_ok_and(|team| is_own_event(cluster, team, event))
-        };
-        entry.team.as_ref() == Some(name) || self.states.iter().any(is_own)
+        is_own_event(
+            &self.states,
+            name,
+            event,
+            entry.team.as_ref(),
+            entry.at_nanos,
+        )
     }
 }
