@@ -9,6 +9,7 @@
 //! | [`ownership`] | which objects a team owns |
 //! | [`projects`] | who may add to a Compose project or a stack |
 //! | [`assignment`] | which objects a team may be given |
+//! | [`adoption`] | which adopted objects it gets back |
 //! | [`visibility`] | which items of lists and which events it sees |
 //! | [`conflicts`] | what an error says about another owner's objects |
 //! | [`parameters`] | which query parameters reach an engine |
@@ -23,6 +24,7 @@
 //! **Invariant**: whatever is not listed as allowed is refused.
 
 pub mod accounts;
+pub mod adoption;
 pub mod assignment;
 pub mod binds;
 pub mod builder;

@@ -11,11 +11,12 @@ use flotilla_model::{
     Realm, RequestId, Resources,
 };
 use flotilla_state::{
-    Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
-    service_networks, volume_holds, volume_moves,
+    Cause, Cluster, Command, Keep, MOVES, NewVolume, OWNERS, Object, Reservation, TeamStep,
+    Tombstone, is_number_free, service_networks, volume_holds, volume_moves,
 };
 
 use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
+use crate::access::adoption::{team_of_container, team_of_network};
 use crate::scheduler::{self, exposed_claim};
 use crate::view::{View, is_anonymous, moves, networks};
 
@@ -509,7 +510,12 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
         return vec![Action::MarkUnmanaged(id)];
     }
     if let Some(command) = adopt_network(view, container) {
-        return vec![Action::Commit(command)];
+        let assignment = assign_network(view, container, &command);
+        return [command]
+            .into_iter()
+            .chain(assignment)
+            .map(Action::Commit)
+            .collect();
     }
     // It is stopped before its node becomes ready.
     if view.is_leftover_task(container) {
@@ -580,12 +586,24 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
             replaces: None,
             create_spec_id: None,
             if_lost: Default::default(),
-            // A label proves no owner, so only clients without a team see it.
-            team: None,
+            team: team_of_container(view, container).map(|team| team.name.clone()),
         },
         container: container.id,
         holds_resources: !has_ended(container),
     })
+}
+
+/// Returns the command that gives a network its team, if `adopted` adds a new one for the container.
+fn assign_network(view: &View<'_>, container: &Container, adopted: &Command) -> Option<Command> {
+    let Command::AddNetwork { network, name, .. } = adopted else {
+        return None;
+    };
+    if view.cluster.network(*network).is_some() || view.cluster.feature_level() < OWNERS {
+        return None;
+    }
+    let team = team_of_network(view, container, *network, name)?;
+    let step = TeamStep::Assign(Some(team.name.clone()), [Object::Network(*network)].into());
+    Some(Command::StepTeam { step })
 }
 
 /// Returns the named volumes of a container on a new node, except those that are on other nodes.
