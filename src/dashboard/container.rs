@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels;
 use askama::Template;
-use flotilla_model::Resources;
 use flotilla_model::admin_api::{Decision, Standing};
 use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{Resources, TeamName};
+use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::view::View;
 
 use crate::action::Buttons;
@@ -84,6 +85,11 @@ pub(super) fn name_cell(container: &Container) -> Cell {
     Cell::text(short.map_or(&*name, |(short, _)| short)).to(address(container))
 }
 
+/// Returns the line of a headline that names the owner.
+pub(super) fn team_line(team: &TeamName) -> Cell {
+    Cell::text(format!("Team {team}"))
+}
+
 pub(super) fn tone(view: &View<'_>, container: &Container) -> Tone {
     match (container.state, container.health()) {
         _ if !view.is_up(container.host.id) || has_failed(container) => Tone::Bad,
@@ -135,6 +141,7 @@ fn headline(view: &View<'_>, container: &Container) -> Headline {
         of("node", "On node", container.host.name.as_str()),
         Cell::text(format!("Image {}", image(container))),
     ];
+    lines.extend(team_of(view.cluster, container).map(team_line));
     lines.extend(
         container
             .label(labels::SERVICE_NAME)

@@ -1,16 +1,17 @@
 //! Compose projects and stacks: the containers and services that were deployed together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
-use flotilla_model::Service;
 use flotilla_model::inventory::Container;
+use flotilla_model::{Service, TeamName};
+use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::view::View;
 
 use crate::action::Buttons;
-use crate::container::{self, Failure, Failures, has_failed};
+use crate::container::{self, Failure, Failures, has_failed, team_line};
 use crate::logs::Source;
 use crate::overview::Headline;
 use crate::service::{self, Progress};
@@ -101,7 +102,7 @@ impl Project {
                 "headline",
                 &Headline {
                     sentence: self.state(view),
-                    lines: Vec::new(),
+                    lines: self.teams(view).into_iter().map(team_line).collect(),
                 },
             )
             .fixed("buttons", &buttons(name, role))
@@ -112,6 +113,20 @@ impl Project {
                 &container::table(view, self.containers.iter().collect()),
             )
             .live("failure", &Failures(failure))
+    }
+
+    /// Returns the teams of its members. Only an older project can have several.
+    fn teams<'a>(&'a self, view: &View<'a>) -> BTreeSet<&'a TeamName> {
+        let cluster = view.cluster;
+        let of_containers = self
+            .containers
+            .iter()
+            .filter_map(|container| team_of(cluster, container));
+        let of_services = self
+            .services
+            .iter()
+            .filter_map(|service| service.team.as_ref());
+        of_containers.chain(of_services).collect()
     }
 
     /// Summarises how many members are healthy, ignoring containers that exited successfully.

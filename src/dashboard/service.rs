@@ -11,7 +11,7 @@ use flotilla_planner::scheduler::Obstacle;
 use flotilla_planner::view::{View, services};
 
 use crate::action::Buttons;
-use crate::container::{Failure, Failures, address};
+use crate::container::{Failure, Failures, address, team_line};
 use crate::logs::Source;
 use crate::overview::Headline;
 use crate::versions::Versions;
@@ -174,6 +174,7 @@ fn headline(view: &View<'_>, service: &Service) -> Headline {
         image(service),
         mode(service).name()
     ))];
+    lines.extend(service.team.as_ref().map(team_line));
     if !service.spec.ports.is_empty() {
         lines.push(Cell::text(format!("Ports {}", ports(service))));
     }

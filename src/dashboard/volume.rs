@@ -1,10 +1,12 @@
 //! The volume page: its protection and its backups.
 
+use flotilla_model::TeamName;
 use flotilla_model::admin_api::{Snapshot, VolumeStatus};
 use flotilla_model::resources::Memory;
 use jiff::Timestamp;
 
 use crate::action::Buttons;
+use crate::container::team_line;
 use crate::overview::Headline;
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
@@ -12,6 +14,7 @@ use crate::{Action, Cell, Page, Role, Table, Tone, link};
 /// them reads the repository.
 pub fn page(
     volume: &VolumeStatus,
+    team: Option<&TeamName>,
     snapshots: &Result<Vec<Snapshot>, String>,
     role: Role,
     now: Timestamp,
@@ -23,6 +26,7 @@ pub fn page(
         (role == Role::All).then(|| Cell::text("Inspect").to(link("inspect-volume", name))),
     );
     let mut headline = headline(volume, now);
+    headline.lines.extend(team.map(team_line));
     headline.lines.extend(
         snapshots
             .as_ref()

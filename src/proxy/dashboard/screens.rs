@@ -19,7 +19,7 @@ use flotilla_planner::graphs::Series;
 use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
-use flotilla_state::MoveReason;
+use flotilla_state::{MoveReason, Object};
 use serde_json::{Value, json};
 
 use super::graphs::with_graphs;
@@ -167,8 +167,10 @@ async fn volume(visitor: &Visitor, name: &str) -> Gathered {
         name: name.to_owned(),
         ..VolumeStatus::default()
     });
+    let cluster = visitor.proxy.manager.cluster();
     Ok(flotilla_dashboard::volume::page(
         &status,
+        cluster.owner_of(&Object::Volume(name.to_owned())),
         &snapshots,
         visitor.role,
         clock::now(),
