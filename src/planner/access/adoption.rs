@@ -14,7 +14,7 @@ use crate::view::{View, is_anonymous, networks};
 /// container uses.
 pub fn team_of_container<'a>(view: &View<'a>, container: &Container) -> Option<&'a Team> {
     let cluster = view.cluster;
-    let team: &Team = cluster.team(container.team_label.as_ref()?).ok()?;
+    let team: &Team = cluster.team(container.team_label.as_ref()?).ok()?.as_ref();
     let (_, id) = container.image()?;
     let image = view
         .inventory

@@ -97,7 +97,10 @@ fn a_create_gets_full_network_ids_and_reveals_no_names() {
     let mut world = World::with_teams(1);
     world.adds_network_for("shop", 0xa1, "front");
     world.adds_network_for("blog", 0xa2, "private");
-    let body = |network: &str| json!({"HostConfig": {"NetworkMode": network}, "NetworkingConfig": {"EndpointsConfig": {network: {}}}});
+    let body = |network: &str| {
+        let endpoints = json!({"EndpointsConfig": {network: {}}});
+        json!({"HostConfig": {"NetworkMode": network}, "NetworkingConfig": endpoints})
+    };
     let check = |network: &str| {
         let mut checked = body(network);
         let outcome =

@@ -6,6 +6,8 @@ use flotilla_model::inventory::{Container, Node};
 use flotilla_model::{Placement, PortOrigin, PublishedPort, Realm, Resources};
 
 use super::View;
+use crate::access::conflicts::describe;
+use crate::access::ownership::team_of;
 
 /// The length of a container ID as the Docker CLI prints it.
 const SHORT_ID_LENGTH: usize = 12;
@@ -53,19 +55,23 @@ impl View<'_> {
         else {
             return Vec::new();
         };
+        let reader = placement.team.as_ref();
         let holder = |port: &PublishedPort| {
             let committed = self.cluster.ports().holder_on(placement.node, port);
             let committed = committed.and_then(|hold| self.cluster.placement(hold.request));
             let committed = committed.filter(|holder| holder.request != placement.request);
             let in_use = || {
                 let user = self.inventory.publisher(&placement.node, port)?;
-                (user.id != container.id).then(|| user.name())
+                let owner = team_of(self.cluster, user);
+                (user.id != container.id).then(|| describe(reader, owner, "container", user.name()))
             };
-            committed.map(|holder| holder.name.clone()).or_else(in_use)
+            committed
+                .map(|holder| describe(reader, holder.team.as_ref(), "container", &holder.name))
+                .or_else(in_use)
         };
         let claims = placement.ports.iter().map(|claim| &claim.port);
         claims
-            .filter_map(|port| Some(format!("{port} is taken by container {}", holder(port)?)))
+            .filter_map(|port| Some(format!("{port} is taken by {}", holder(port)?)))
             .collect()
     }
 
