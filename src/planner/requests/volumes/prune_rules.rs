@@ -14,6 +14,7 @@ use flotilla_model::{LOCAL_DRIVER, NodeId, Realm, Service, TeamName, Volume, Vol
 use flotilla_state::{Cluster, protection};
 
 use super::lookup::is_unbound;
+use crate::access::ownership::check_uncontested;
 use crate::view::{View, volumes};
 
 /// Returns the names of records that no node has a volume for and that the filters select. Volumes in use are kept when
@@ -53,6 +54,7 @@ pub fn of_team(
         is_on_wanted_node(volume)
             && is_selected(&volume.spec, wanted, all)
             && !is_kept(view.cluster, Some(team), &volume.spec.name)
+            && check_uncontested(view, &volume.spec.name).is_ok()
     });
     Ok(own.map(|it| it.spec.name.clone()).collect())
 }
