@@ -51,6 +51,10 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         }
         return Ok(reply);
     }
+    // An only node that is down may have the name already, from a forwarded create whose response was lost.
+    if let Some(host) = proxy.fleet.only().filter(|_| !is_overlay) {
+        host.ready().map_err(reply::from_engine)?;
+    }
     if proxy.fleet.hosts().is_empty() {
         return Err(nodes::no_node_error(proxy));
     }
