@@ -232,8 +232,18 @@ impl Fleet {
         endpoint: &'a Endpoint,
         name: &'a NodeName,
     ) -> BoxFuture<'a, Result<Contact, Error>> {
+        let timeout = contact_timeout(endpoint, *self.node_timeout.borrow());
+        self.connect_within(timeout, endpoint, name)
+    }
+
+    /// Like [`Self::connect`], with a timeout of the caller's choice.
+    pub fn connect_within<'a>(
+        &'a self,
+        timeout: Duration,
+        endpoint: &'a Endpoint,
+        name: &'a NodeName,
+    ) -> BoxFuture<'a, Result<Contact, Error>> {
         Box::pin(async move {
-            let timeout = contact_timeout(endpoint, *self.node_timeout.borrow());
             // The login times out first, so that the error names ssh if that is the cause.
             let login_timeout = timeout.saturating_sub(Duration::from_secs(1));
             let dial = self.dials.dialler(endpoint);

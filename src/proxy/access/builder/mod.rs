@@ -27,13 +27,14 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
 use crate::Proxy;
 use crate::docker::images::joined;
+use crate::forward::delayed_end::delay_end;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::Outcome;
 use crate::forward::{splice, with_query};
 
 pub(crate) use results::Results;
 
-/// Timeout for a request that the builder answers at once.
+/// Timeout for a login, or for a request that the builder answers at once.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the caller's team if that has a builder, unless another manager has already dealt with that.
@@ -53,13 +54,13 @@ pub(crate) async fn handle(proxy: &Arc<Proxy>, team: Arc<Team>, mut exchange: Ex
         }
         Operation::Build => classic_build(proxy, team, exchange).await,
         Operation::Session | Operation::BuildCancel | Operation::BuildPrune => {
-            forward(&*connect(proxy, &team).await?, exchange, ()).await
+            forward(&connect(proxy, &team).await?, exchange, ()).await
         }
         // If the copy has another name, only the builder has the image under the registry's.
         Operation::ImagePush => {
             let name = joined(exchange.name(), exchange.query()?.text("tag"));
             match names::copy_of(proxy, &team, &exchange.peer.caller, &name).await? {
-                Some(_) => forward(&*connect(proxy, &team).await?, exchange, ()).await,
+                Some(_) => forward(&connect(proxy, &team).await?, exchange, ()).await,
                 None => proxy.execute_in_cluster(exchange).await,
             }
         }
@@ -103,7 +104,7 @@ async fn connect(proxy: &Proxy, team: &Team) -> Result<Arc<Contact>, ApiError> {
         .map_err(|_| ApiError::internal("invalid name"))?;
     let contact = proxy
         .fleet
-        .connect(engine, &name)
+        .connect_within(CALL_TIMEOUT, engine, &name)
         .await
         .map_err(unreachable)?;
     builder::check_engine(&proxy.manager.cluster(), engine, &contact.facts.engine_id)?;
@@ -115,7 +116,11 @@ fn unreachable(error: impl std::fmt::Display) -> ApiError {
 }
 
 /// Passes a request on unread. `guard` is dropped when an upgraded connection ends.
-async fn forward(builder: &Contact, mut exchange: Exchange, guard: impl Send + 'static) -> Outcome {
+async fn forward(
+    builder: &Arc<Contact>,
+    mut exchange: Exchange,
+    guard: impl Send + 'static,
+) -> Outcome {
     let path = exchange.route.operation.target(&[exchange.name()]);
     let (target, version) = (with_query(path, exchange.raw_query()), exchange.version);
     let client_side = hyper::upgrade::on(&mut exchange.request);
@@ -125,13 +130,10 @@ async fn forward(builder: &Contact, mut exchange: Exchange, guard: impl Send + '
     let response = response.await.map_err(unreachable)?;
     // Keep-alive probes end the connection to a builder that is gone.
     let (lost, span) = (std::future::pending(), tracing::debug_span!("team builder"));
-    Ok(splice::hijack_until(
-        lost,
-        span,
-        response,
-        client_side,
-        guard,
-    ))
+    // An ssh login lasts only as long as its contact.
+    let (login, guard) = (Arc::clone(builder), (Arc::clone(builder), guard));
+    let reply = splice::hijack_until(lost, span, response, client_side, guard);
+    Ok(reply.map(|body| delay_end(body, std::future::ready(()), login).boxed_unsync()))
 }
 
 /// Runs `POST /build`. The stream ends once the tagged images are in the cluster, or with the reason why they are not.
