@@ -12,19 +12,29 @@ use flotilla_state::Cluster;
 use super::images::is_in_namespace;
 use super::refusal;
 
-/// The start of the names of the containers that buildx creates if the engine does not let it build.
-pub const BUILDX_CONTAINER_PREFIX: &str = "buildx_buildkit_";
+/// buildx hides the error of an engine that does not let it build. It pulls this image instead, and creates a privileged
+/// container whose name has this prefix.
+const BUILDX_IMAGE: &str = "moby/buildkit";
+const BUILDX_CONTAINER_PREFIX: &str = "buildx_buildkit_";
 
 /// Returns the refusal of a build by a team that has no grant for it.
 pub fn missing(team: &Team) -> ApiError {
     let remedy = match team.builder() {
-        Some(_) => "build with the default builder, or push the image to a registry".to_owned(),
+        Some(_) => "the team builds on its own builder, so check that this is running, and use the default builder of \
+                    `docker buildx ls`"
+            .to_owned(),
         None => format!(
             "an admin can give the team a builder with `flotilla team update {} --allow builder:ssh://HOST`",
             team.name
         ),
     };
+    let remedy = format!("{remedy} (`--allow builds` would make the team root on all nodes)");
     refusal(team, "building or loading an image on the nodes", remedy)
+}
+
+/// Returns true if a request for this container or image is buildx's attempt to start a builder of its own.
+pub fn is_for_buildx(name: &str) -> bool {
+    name.starts_with(BUILDX_CONTAINER_PREFIX) || name == BUILDX_IMAGE
 }
 
 /// Fails unless the team has at most one builder, on another host than the manager's, that no other team has.

@@ -143,6 +143,13 @@ pub fn check_own_tag(view: &View<'_>, team: &Team, name: &str) -> Result<(), Api
             "changing the image name {name:.200}, which is not below {}/,",
             team.name
         );
+        if team.builder().is_some() && !team.has(&Grant::Builds) {
+            return Err(refusal(
+                team,
+                what,
+                "choose a name below it, or build with that tag",
+            ));
+        }
         expect_grant(team, what, &Grant::Builds)?;
     }
     match tag_name(name) {

@@ -64,6 +64,9 @@ pub(super) fn stopping(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -
 fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     let (cluster, inventory) = (view.cluster, view.inventory);
     let record = |name: &str| cluster.volume(Realm::DEFAULT, name);
+    let mut superseded = inventory.superseded_on(&node);
+    // The move of a kept container has already superseded what it left behind.
+    superseded.retain(|one| view.kept(one).is_none());
     let is_new = cluster.node(node).is_some_and(|node| !node.was_ready);
     let listed = inventory.node(node).filter(|_| is_new);
     let brought = listed.into_iter().flat_map(|node| node.volumes.names());
@@ -71,9 +74,6 @@ fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
         let bound = record(name).and_then(|record| record.location.bound());
         bound.is_some_and(|bound| bound != node)
     });
-    let mut superseded = inventory.superseded_on(&node);
-    // The move of a kept container has already superseded what it left behind.
-    superseded.retain(|one| view.kept(one).is_none());
     let mounted = superseded.iter().flat_map(|one| one.volumes.iter());
     let mounted = mounted.filter(|name| {
         let is_here = record(name).is_some_and(|it| it.location.nodes().any(|at| at == node));

@@ -35,12 +35,7 @@ pub(super) async fn create(
     team: &Team,
     exchange: &mut Exchange,
 ) -> Result<(), ApiError> {
-    // buildx hides the refusal of its build, and asks for a privileged container instead.
-    if exchange
-        .query()?
-        .text("name")
-        .starts_with(builder::BUILDX_CONTAINER_PREFIX)
-    {
+    if builder::is_for_buildx(exchange.query()?.text("name")) {
         return Err(builder::missing(team));
     }
     check_new_name(team, exchange)?;

@@ -112,6 +112,9 @@ pub(super) async fn pull(
 ) -> Result<Option<Reply>, ApiError> {
     let mut query = exchange.query()?;
     let name = one_image(team, query.text("fromImage"), &query)?;
+    if builder::is_for_buildx(&name.familiar_name()) {
+        expect_builds(team)?;
+    }
     prove_access(proxy, team, &name, exchange).await?;
     let reference = name.clone().looked_up();
     let is_shared = |tag: String| {

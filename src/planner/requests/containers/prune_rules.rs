@@ -82,7 +82,10 @@ pub fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::view::testing::World;
 
     #[test]
     fn filters_match_as_on_an_engine() {
@@ -102,14 +105,6 @@ mod tests {
         check(r#"{"label!":["keep"]}"#, None, false);
         check(r#"{"label!":["keep","other"]}"#, None, true);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::view::testing::World;
 
     #[test]
     fn a_team_prunes_only_its_own_containers() {

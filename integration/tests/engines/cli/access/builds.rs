@@ -21,7 +21,13 @@ fn own_builder(lab: &Lab) -> Result<()> {
     shop.write("Dockerfile", DOCKERFILE)?;
     shop.write("compose.yaml", PROJECT)?;
     shop.write("version", "1")?;
-    shop.fails("DOCKER_BUILDKIT=0 docker build .", "--allow builder:")?;
+    for build in [
+        "docker build .",
+        "DOCKER_BUILDKIT=0 docker build .",
+        "docker compose -p app build",
+    ] {
+        shop.fails(build, "--allow builder:")?;
+    }
     let grant = |team: &str, host: usize| {
         cluster.flotilla(&format!(
             "team update {team} --allow builder:{}",
