@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
@@ -17,6 +18,7 @@ use flotilla_engine::{Contact, EngineCall};
 use flotilla_model::{Caller, Endpoint, Team, TeamName};
 use flotilla_planner::access::builder::name_in_cluster;
 use flotilla_planner::access::images::check_own_tag;
+use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use http::StatusCode;
 use tokio::sync::Mutex;
@@ -26,6 +28,9 @@ use crate::Proxy;
 use crate::docker::build::builders::builders;
 use crate::forward::nodes;
 use crate::forward::reply::from_manager;
+
+/// The time for which a builder that has failed delays no further request.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The IDs of a builder's images, by tag.
 type Tags = BTreeMap<String, String>;
@@ -42,6 +47,8 @@ struct Watch {
     known: Tags,
     /// Each open build has a clone.
     builds: Arc<()>,
+    /// The builder's last failure, and the time until which it is not asked again.
+    outage: Option<(ApiError, Instant)>,
 }
 
 /// An open build. Its results are copied when it is dropped.
@@ -82,9 +89,11 @@ impl Results {
                     builder,
                     known,
                     builds: Arc::default(),
+                    outage: None,
                 })
             }
         };
+        (watch.builder, watch.outage) = (Arc::clone(&builder), None);
         Ok(Build {
             builder,
             open: Some(Arc::clone(&watch.builds)),
@@ -102,13 +111,11 @@ impl Results {
         };
         // Read before the list, which then has the results of all builds that have ended.
         let is_idle = Arc::strong_count(&watch.builds) == 1;
-        let listed = match tags(&watch.builder).await {
+        let listed = match watch.list(team).await {
             Ok(listed) => listed,
             Err(error) => {
-                return Failures {
-                    unknown: Some(error),
-                    ..failures
-                };
+                failures.unknown = Some(error);
+                return failures;
             }
         };
         watch.known.retain(|name, id| listed.get(name) == Some(id));
@@ -155,6 +162,27 @@ impl Results {
 
     fn of(&self, team: &Team) -> Arc<Mutex<Option<Watch>>> {
         Arc::clone(&self.0.entry(team.name.clone()).or_default())
+    }
+}
+
+impl Watch {
+    async fn list(&mut self, team: &Team) -> Result<Tags, ApiError> {
+        if let Some((error, _)) = self
+            .outage
+            .as_ref()
+            .filter(|(_, until)| clock::instant() < *until)
+        {
+            return Err(error.clone());
+        }
+        tags(&self.builder).await.map_err(|mut error| {
+            error.message += &format!(
+                ". The last build may have replaced this image: wait for the builder, or have an admin withdraw it with \
+                 `flotilla team update {} --allow-rm`",
+                team.name
+            );
+            self.outage = Some((error.clone(), clock::deadline(OUTAGE_PAUSE)));
+            error
+        })
     }
 }
 
