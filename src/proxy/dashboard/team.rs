@@ -12,12 +12,13 @@ use api_compat::protocol::error::ApiError;
 use flotilla_dashboard::access::{
     Gate, LINK_VALIDITY, LinkSecrets, Notice, Session, SignIn, Visitor, behind_proxy,
 };
-use flotilla_model::Caller;
 use flotilla_model::admin_api::{DASHBOARD, Link, LinkRequest};
 use flotilla_model::encryption::Seal;
+use flotilla_model::{Caller, ClientRole};
 use flotilla_planner::access::roles::Permission;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
+use flotilla_state::Cluster;
 use flotilla_transport::certificates::BrowserServer;
 use flotilla_transport::{Body, full, keep_alive};
 use futures_util::StreamExt as _;
@@ -41,6 +42,9 @@ use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 use crate::server::cross_origin::Transport;
 use crate::server::listener::ACCEPT_RETRY_DELAY;
+
+/// Follows the name of a link's creator in that of its visitor.
+const BY_LINK: &str = " (by link)";
 
 /// The page that ends a session.
 const SIGN_OUT: &str = "sign-out";
@@ -180,7 +184,7 @@ pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let (gate, address) = gate(proxy)?;
     tracing::info!(by = %peer.caller, role = ?request.role, "dashboard link created");
     let visitor = Visitor {
-        name: format!("{} (by link)", peer.caller),
+        name: format!("{}{BY_LINK}", peer.caller),
         role: request.role,
         certificate: peer.caller.certificate,
     };
@@ -254,6 +258,19 @@ fn is_valid(proxy: &Proxy, session: &Session) -> bool {
             .certificate
             .is_none_or(|serial| cluster.admits(serial))
         && !cluster.is_signed_out(session.id())
+        && !has_lost_role(&cluster, &session.visitor)
+}
+
+/// Returns true if a user created the visitor's link, and could not create it any longer.
+fn has_lost_role(cluster: &Cluster, visitor: &Visitor) -> bool {
+    let creator = visitor
+        .name
+        .strip_suffix(BY_LINK)
+        .filter(|_| visitor.certificate.is_none());
+    let user = creator.and_then(|name| cluster.user(&name.parse().ok()?));
+    user.is_some_and(|user| {
+        user.team.is_some() || user.role.and_then(ClientRole::in_dashboard) < Some(visitor.role)
+    })
 }
 
 fn while_valid(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {

@@ -353,7 +353,9 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
         return Ok((Client::Tls(stream, address), is_over_limit));
     }
     let ip = address.ip().to_canonical();
-    let (caller, transport) = match ip.is_loopback() {
+    // A local client may choose any of the host's addresses as its source.
+    let is_local = ip.is_loopback() || stream.local_addr()?.ip().to_canonical().is_loopback();
+    let (caller, transport) = match is_local {
         true => (Caller::local(), Transport::Loopback),
         false => (Caller::client_at(ip), Transport::Tcp),
     };

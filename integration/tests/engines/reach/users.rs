@@ -12,8 +12,8 @@ use super::{PLAIN, SSH, WAIT_TIMEOUT};
 /// The program and its files, as the host sees them.
 const PROGRAM: &str = "/run/lab/host/flotilla";
 const DIRECTORY: &str = "/run/users";
-/// The group of the account `guest`, which stands for the package's group `flotilla`.
-const GROUP: u32 = 22002;
+/// The user and group ID of the account `guest`. Its group stands for the package's group `flotilla`.
+const GUEST: u32 = 22002;
 
 /// A manager that runs inside a host, and so knows its accounts.
 struct Manager<'a>(&'a Host);
@@ -24,7 +24,7 @@ impl<'a> Manager<'a> {
         let manager = Self(host);
         host.shell(&format!(
             "mkdir -p -m 755 {DIRECTORY}; cd {DIRECTORY}
-             timeout 600 setpriv --regid {GROUP} --clear-groups {PROGRAM} serve --data data \
+             timeout 600 setpriv --regid {GUEST} --clear-groups {PROGRAM} serve --data data \
              --listen unix://{DIRECTORY}/f.sock --listen tcp://127.0.0.1:12375 \
              --engine unix:///var/run/docker.sock --engine {} </dev/null >log 2>&1 &
              echo $! >pid",
@@ -87,6 +87,18 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
         let listed = run(&line)?.ok()?;
         ensure!(listed == "web", "{line}: {listed}");
     }
+    let from_own_address = format!(
+        "nsenter --net --target {} setpriv --reuid {GUEST} {} -sS --noproxy 127.0.0.1 --interface {} \
+         http://127.0.0.1:12375/flotilla/v1/users",
+        host.first_pid()?,
+        integration::install::curl()?.display(),
+        host.address()
+    );
+    let response = run(&from_own_address)?.ok()?;
+    ensure!(
+        response.contains("not allowed for the role deployer"),
+        "{response}"
+    );
     fails(
         "docker run --privileged busybox",
         "not allowed for team shop",
