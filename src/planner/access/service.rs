@@ -14,6 +14,7 @@ use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
 use api_compat::swarm::stored_spec;
 use flotilla_model::{Grant, Team};
 
+use super::assignment::stack_in;
 use super::container::{self, Source};
 use super::references::{BUILTIN_NETWORKS, check_endpoint};
 use super::{admin_only, check_name, check_references, names, needs_grant, ownership, projects};
@@ -54,7 +55,10 @@ pub fn judge(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiErro
     let spec = ServiceSpec::parse(&text)?;
     check_name(team, &spec.name)?;
     // A stack may have had several owners since before this rule.
-    if view.cluster.service_named(&spec.name).is_none() {
+    let before = view.cluster.service_named(&spec.name);
+    if before
+        .is_none_or(|before| stack_in(before.spec.text.as_bytes()) != stack_in(text.as_bytes()))
+    {
         projects::check_stack(view, team, &text)?;
     }
     let is_allowed = |label: &str| LABELS.contains(&label) || label.starts_with(labels::SCALE);
