@@ -8,14 +8,19 @@ use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::files::{Bind, paths};
 use flotilla_model::inventory::Container;
-use flotilla_model::{NodeId, Placement, Realm, Service, Team, VolumeKind, VolumeSpec};
-use flotilla_state::Object;
+use flotilla_model::{
+    LOCAL_DRIVER, NodeId, Placement, Realm, Service, Team, VolumeKind, VolumeSpec,
+};
+use flotilla_state::{Object, Refusal};
 use serde_json::Value;
 
 use super::container::{self, Source};
+use super::withdrawn::shared_references;
 use super::{check_name, check_references, ownership, service};
 use crate::requests::containers::lookup::resolve;
+use crate::scheduler::is_engine_socket;
 use crate::view::View;
 use crate::view::volumes::volume_holders;
 
@@ -103,6 +108,11 @@ pub fn check_container(
     placement: &Placement,
     spec: &[u8],
 ) -> Result<Option<String>, ApiError> {
+    let binds = Json::parse(spec).map(Bind::all).unwrap_or_default();
+    check_no_socket(
+        &format!("container {}", placement.name),
+        binds.iter().map(|bind| &*bind.source),
+    )?;
     let source = if placement.belongs_to_task() {
         Source::Task
     } else {
@@ -134,10 +144,84 @@ pub fn check_container(
 
 /// Fails unless the team could have created a service. `view` has the new owners.
 pub fn check_service(view: &View<'_>, team: &Team, service: &Service) -> Result<(), ApiError> {
+    let mounts = service.spec.read()?.task.container.mounts;
+    check_no_socket(
+        &format!("service {}", service.name),
+        mounts.iter().map(|mount| &*mount.source),
+    )?;
     let checked = service::judge(view, team, &service.spec.text);
     checked
         .map(drop)
         .map_err(|error| about(&format!("service {}", service.name), error))
+}
+
+/// Fails if a container shares namespaces or mounts with one that gets another owner. `view` has the new owners.
+pub fn check_shared(
+    view: &View<'_>,
+    changed: &BTreeSet<Object>,
+    placement: &Placement,
+    spec: &[u8],
+) -> Result<(), ApiError> {
+    let has_changed = |one: &Placement| changed.contains(&Object::Container(one.request));
+    for reference in shared_references(spec) {
+        let other = resolve(view, &reference).ok().flatten();
+        if let Some(other) = other.and_then(|other| view.cluster.placement_of(other.id))
+            && other.team != placement.team
+            && (has_changed(placement) || has_changed(other))
+        {
+            let refusal = Refusal::Inseparable {
+                user: format!("container {}", placement.name),
+                used: format!("container {}", other.name),
+            };
+            return Err(ApiError::conflict(refusal.to_string()));
+        }
+    }
+    Ok(())
+}
+
+/// A volume with options may be a path or a device of a host. Fails for such a volume unless the request names it itself,
+/// and returns a warning if it does.
+pub fn check_volume(
+    view: &View<'_>,
+    name: &str,
+    requested: &[String],
+) -> Result<Option<String>, ApiError> {
+    let is_plain = |spec: &VolumeSpec| {
+        spec.driver == LOCAL_DRIVER && spec.options.as_ref().is_none_or(BTreeMap::is_empty)
+    };
+    if view
+        .cluster
+        .volume(Realm::DEFAULT, name)
+        .is_none_or(|volume| is_plain(&volume.spec))
+    {
+        return Ok(None);
+    }
+    let risk = format!(
+        "volume {name} has a driver or options that may give the team a path or a device of a host"
+    );
+    let is_named = |text: &String| {
+        let parts = text.trim().split_once('/');
+        parts.is_some_and(|(kind, named)| kind.eq_ignore_ascii_case("volume") && named == name)
+    };
+    if requested.iter().any(is_named) {
+        return Ok(Some(risk));
+    }
+    Err(ApiError::conflict(format!(
+        "{risk}: add volume/{name} if you mean to hand it over"
+    )))
+}
+
+/// The team's rules allow the Docker socket, because its own containers get a scoped one. An admin's has the real one.
+fn check_no_socket<'a>(
+    object: &str,
+    mut sources: impl Iterator<Item = &'a str>,
+) -> Result<(), ApiError> {
+    if sources.any(|source| is_engine_socket(&paths::clean(source))) {
+        let why =
+            "its Docker socket has its owner's rights. Remove it, and let the new owner create it";
+        return Err(about(object, ApiError::conflict(why)));
+    }
+    Ok(())
 }
 
 fn about(object: &str, error: ApiError) -> ApiError {

@@ -71,16 +71,35 @@ pub fn used_by_container(
 
 /// Returns the containers whose namespaces or mounts a create body shares. The policy has replaced their names by IDs.
 pub fn shared_with(body: &[u8]) -> Vec<ContainerId> {
-    let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    let host = &body["HostConfig"];
-    let modes = ["NetworkMode", "PidMode", "IpcMode"]
-        .map(|field| text(&host[field]).strip_prefix("container:"));
-    let sources = items(&host["VolumesFrom"]).map(|entry| text(entry).split(':').next());
-    modes
-        .into_iter()
-        .chain(sources)
-        .filter_map(|id| id?.parse().ok())
-        .collect()
+    let references = shared_references(body);
+    references.iter().filter_map(|id| id.parse().ok()).collect()
+}
+
+/// Like [`shared_with`], for any body. An admin's may have names.
+pub fn shared_references(body: &[u8]) -> Vec<String> {
+    let Some(host) = Json::parse(body)
+        .ok()
+        .and_then(|body| body.get_folded("HostConfig"))
+    else {
+        return Vec::new();
+    };
+    let mut all = Vec::new();
+    for field in ["NetworkMode", "PidMode", "IpcMode"] {
+        let mode = host.get_folded(field).and_then(|mode| mode.str());
+        all.extend(mode.and_then(|mode| Some(mode.strip_prefix("container:")?.to_owned())));
+    }
+    for source in host
+        .get_folded("VolumesFrom")
+        .iter()
+        .flat_map(Json::elements)
+    {
+        all.extend(
+            source
+                .str()
+                .and_then(|source| Some(source.split(':').next()?.to_owned())),
+        );
+    }
+    all
 }
 
 /// Returns the grant that a network of the team lacks.

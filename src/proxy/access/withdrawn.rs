@@ -6,7 +6,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{ContainerId, Grant, Placement, Team};
 use flotilla_planner::access::withdrawn::{
-    refuse, shared_with, used_by_container, used_by_network, used_by_service,
+    refuse, shared_references, used_by_container, used_by_network, used_by_service,
 };
 
 use crate::Proxy;
@@ -134,5 +134,9 @@ async fn used(
     let grants = proxy
         .manager
         .view(|view| used_by_container(view, team, placement, &spec));
-    Ok((grants, shared_with(&spec)))
+    let references = shared_references(&spec);
+    let others = references
+        .iter()
+        .filter_map(|reference| proxy.container(reference).ok());
+    Ok((grants, others.map(|(_, container)| container.id).collect()))
 }

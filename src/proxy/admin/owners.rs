@@ -29,18 +29,29 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
     for text in &request.objects {
         objects.extend(proxy.manager.view(|view| assignment::find(view, text))?);
     }
+    if team.is_some() {
+        record_volumes(proxy, &objects, &caller).await?;
+    }
+    let (cluster, owner) = (
+        proxy.manager.cluster(),
+        team.as_ref().map(|team| &team.name),
+    );
+    let next = cluster
+        .with_owner(owner, &objects)
+        .map_err(flotilla_control::Error::Refused);
+    let next = Arc::new(next.map_err(from_manager)?);
+    let mut changed = cluster.with_tasks(&objects);
+    changed.retain(|object| cluster.owner_of(object) != owner);
+    check_neighbours(proxy, &next, &changed).await?;
     let mut warnings = Vec::new();
     if let Some(team) = &team {
-        record_volumes(proxy, &objects, &caller).await?;
-        let cluster = proxy.manager.cluster();
-        let next = cluster.with_owner(Some(&team.name), &objects);
-        let next = Arc::new(
-            next.map_err(|refusal| from_manager(flotilla_control::Error::Refused(refusal)))?,
-        );
-        for object in cluster.with_tasks(&objects) {
-            if cluster.owner_of(&object) != Some(&team.name) {
-                warnings.extend(check(proxy, &next, team, &object).await?);
-            }
+        for object in &changed {
+            warnings.extend(match object {
+                Object::Volume(name) => proxy
+                    .manager
+                    .view(|view| assignment::check_volume(view, name, &request.objects))?,
+                _ => check(proxy, &next, team, object).await?,
+            });
         }
     }
     let step = TeamStep::Assign(team.map(|team| team.name), objects.clone());
@@ -81,6 +92,41 @@ async fn record_volumes(
                 .add_volume(spec, Some(node), caller)
                 .await
                 .map_err(from_manager)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the containers on the nodes of those that change hands. Only these can share something with them.
+async fn check_neighbours(
+    proxy: &Proxy,
+    next: &Arc<Cluster>,
+    changed: &BTreeSet<Object>,
+) -> Result<(), ApiError> {
+    let node_of = |object: &Object| match object {
+        Object::Container(request) => Some(next.placement(*request)?.node),
+        _ => None,
+    };
+    for node in changed.iter().filter_map(node_of).collect::<BTreeSet<_>>() {
+        for placement in next.placements_on(node) {
+            let spec = proxy
+                .manager
+                .containers
+                .create_spec(placement.request)
+                .await;
+            if let Some(spec) = spec.map_err(|error| from_manager(error.into()))? {
+                proxy.manager.view(|view| {
+                    assignment::check_shared(
+                        &View {
+                            cluster: next,
+                            ..*view
+                        },
+                        changed,
+                        placement,
+                        &spec.body,
+                    )
+                })?;
+            }
         }
     }
     Ok(())

@@ -1,10 +1,13 @@
 //! The decisions that depend on owners, in a cluster where `shop` and `blog` each have a container, a volume and a project.
 
 use api_compat::extensions::labels::COMPOSE_PROJECT;
+use api_compat::json::view::View as Json;
+use flotilla_model::files::Bind;
 use flotilla_model::{ContainerId, Placement, Realm, Team};
 use flotilla_planner::access::container::{Source, judge};
 use flotilla_planner::access::withdrawn::{shared_with, used_by_container};
 use flotilla_planner::access::{assignment, check_references, projects};
+use flotilla_planner::sockets::is_socket;
 use flotilla_planner::view::View;
 use flotilla_planner::view::testing::{World, reservation};
 use flotilla_state::{Command, FEATURE_LEVEL, Reservation, TeamStep};
@@ -60,7 +63,12 @@ fn check_accepted_body(view: &View<'_>, team: &Team, placement: &Placement, mut 
     }
     let may_get = assignment::check_container(view, team, placement, text.as_bytes()).is_ok();
     let may_create = check_references(view, team, &mut body, Source::Client).is_ok();
-    assert_eq!(may_get, may_create, "{text}");
+    // A new container gets a scoped socket, but an existing one keeps what it has.
+    let binds = Json::parse(text.as_bytes())
+        .map(Bind::all)
+        .unwrap_or_default();
+    let has_socket = binds.iter().any(|bind| is_socket(&bind.source));
+    assert_eq!(may_get, may_create && !has_socket, "{text}");
     if !may_create {
         return;
     }

@@ -219,9 +219,29 @@ fn projects(lab: &Lab) -> Result<()> {
     admin.ok(&format!("docker run -d --name root --privileged {SLEEP}"))?;
     admin.fails("flotilla owner set blog container/root", "Privileged")?;
     admin.ok(&format!(
+        "docker create --name ci -v /var/run/docker.sock:/var/run/docker.sock busybox
+         docker run -d --name main {SLEEP}; docker run -d --name side --pid container:main {SLEEP}
+         docker volume create -o type=none -o o=bind -o device=/etc --label com.docker.compose.project=host etc"
+    ))?;
+    for (object, error) in [
+        ("container/ci", "its Docker socket"),
+        ("container/main", "container side uses container main"),
+        ("project/host", "add volume/etc"),
+    ] {
+        admin.fails(&format!("flotilla owner set blog {object}"), error)?;
+    }
+    admin.ok(&format!(
         "docker service create --name web {}; flotilla owner set shop service/web",
         server("web")
     ))?;
+    let label = "com.docker.stack.namespace=prod";
+    admin.ok(&format!(
+        "docker service create -d --name prod_db --replicas 0 --label {label} busybox"
+    ))?;
+    shop.fails(
+        &format!("docker service update -d --label-add {label} web"),
+        "the stack name prod",
+    )?;
     shop.prints("docker exec $(docker ps -q) cat index.html", "web")
 }
 
