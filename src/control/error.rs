@@ -80,8 +80,16 @@ pub enum Error {
         node: NodeName,
         /// The reason for each source that was tried.
         why: String,
-        /// A connection to an engine failed, so another attempt may succeed.
+        /// No engine has refused anything, so another attempt may succeed.
         is_transient: bool,
+    },
+    /// The image disappeared from the node before the container was created, as in a prune there. Another node has it.
+    #[error("image {image} was removed from node {node} while it was needed")]
+    ImageRemoved {
+        /// The image as the client wrote it.
+        image: String,
+        /// The node.
+        node: NodeName,
     },
     /// The container binds a path that its node lacks.
     #[error(

@@ -53,6 +53,8 @@ pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for an engine to check the paths that a container binds.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a create brings an image to a node on which something keeps removing it.
+const IMAGE_ATTEMPTS: u32 = 3;
 /// The delay before a retried create tries again after a name conflict on the engine.
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a starting manager checks for its first ready node.
@@ -341,11 +343,45 @@ impl Containers {
                 .check_platform(&input.wanted.image, input.query.text("platform"), host)
                 .await?;
         }
+        let mut attempt = 1;
+        let reply = loop {
+            match self
+                .create_with_images(input, name, request, choice, host)
+                .await
+            {
+                Err(Error::ImageRemoved { .. }) if attempt < IMAGE_ATTEMPTS => attempt += 1,
+                outcome => break outcome?,
+            }
+        };
+        match &choice.foreign {
+            // The engine reports an image of another platform. A pull would not help the client.
+            Some(refusal)
+                if reply.status == StatusCode::NOT_FOUND && refusal.is_for_lack_of_capacity() =>
+            {
+                Err(Unplaceable::NoNode(refusal.clone()).into())
+            }
+            _ => Ok(reply),
+        }
+    }
+
+    /// Brings the container's images to the node, then creates it there.
+    async fn create_with_images(
+        &self,
+        input: &CreateInput<'_>,
+        name: &str,
+        request: RequestId,
+        choice: &Choice,
+        host: &Arc<Host>,
+    ) -> Result<EngineReply, Error> {
         let mut known = BTreeMap::new();
         let mut pinned_tags = Vec::new();
+        let mut present = Vec::new();
         let mounted = input.wanted.mounted_images.iter();
         for image in std::iter::once(&input.wanted.image).chain(mounted) {
             pinned_tags.push(self.images.pin_tag(host.info.id, image));
+            if self.core.image(image).is_some() {
+                present.push(&**image);
+            }
             if self
                 .core
                 .view(|view| images::keeps_local_image(view, input.wanted, image, host.info.id))
@@ -359,15 +395,13 @@ impl Containers {
         let reply = self
             .create_on_engine(input, name, &known, request, choice, host)
             .await?;
-        match &choice.foreign {
-            // The engine reports an image of another platform. A pull would not help the client.
-            Some(refusal)
-                if reply.status == StatusCode::NOT_FOUND && refusal.is_for_lack_of_capacity() =>
-            {
-                Err(Unplaceable::NoNode(refusal.clone()).into())
+        if reply.status == StatusCode::NOT_FOUND || reply.status.is_server_error() {
+            for image in present {
+                let local = known.get(image).map_or(image, String::as_str);
+                self.images.check_not_removed(host, image, local).await?;
             }
-            _ => Ok(reply),
         }
+        Ok(reply)
     }
 
     /// Creates the container on the engine. After a success, the inventory shows it before this returns. `images` maps

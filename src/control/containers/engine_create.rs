@@ -262,10 +262,13 @@ pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<Failure> {
         Ok(reply) if reply.status.is_success() => return None,
         Ok(reply) if reply.status.is_server_error() => Failure::Node,
         Ok(_) if is_name_taken(outcome) => Failure::NameTaken,
-        Err(Error::Engine(error)) if error.is_transient() => Failure::Connection,
-        Err(Error::ImageTransferFailed {
-            is_transient: true, ..
-        }) => Failure::Connection,
+        Err(Error::Engine(error)) if error.is_transient() => Failure::Transient,
+        Err(
+            Error::ImageTransferFailed {
+                is_transient: true, ..
+            }
+            | Error::ImageRemoved { .. },
+        ) => Failure::Transient,
         Err(Error::NetworkCreateFailed {
             lacks_addresses: true,
             ..

@@ -252,12 +252,35 @@ impl Images {
             Some(id) => id,
             None => self.transfer_to(&image, reference, host).await?,
         };
-        if let Some(tag) = &image.tag {
-            self.tag_on(host, &id, tag).await?;
+        if let Some(tag) = &image.tag
+            && let Err(error) = self.tag_on(host, &id, tag).await
+        {
+            if matches!(error, Error::Engine(flotilla_engine::Error::Refused { .. })) {
+                self.check_not_removed(host, reference, &id).await?;
+            }
+            return Err(error);
         }
         let images = host.images();
         let is_known = images.find(reference).is_some_and(|image| image.id == id);
         Ok((!is_known).then_some(id))
+    }
+
+    /// Fails if the node has lost an image that the cluster still has. `local` is the name or ID by which the node knew it.
+    /// Call this after a refusal: an engine's message depends on the moment of the removal.
+    pub(crate) async fn check_not_removed(
+        &self,
+        host: &Host,
+        reference: &str,
+        local: &str,
+    ) -> Result<(), Error> {
+        host.reread(ListKind::Images).await;
+        if host.images().find(local).is_some() || self.core.image(reference).is_none() {
+            return Ok(());
+        }
+        Err(Error::ImageRemoved {
+            image: reference.to_owned(),
+            node: host.info.name.clone(),
+        })
     }
 
     /// Returns true if the tag's record names another image than `resolved`, which a node that is down may still have. The tag

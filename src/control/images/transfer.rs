@@ -63,7 +63,7 @@ type Outcome = Result<String, Vec<Reason>>;
 #[derive(Debug, Clone)]
 pub(crate) struct Reason {
     pub(crate) text: String,
-    /// A connection to an engine failed. No engine has refused anything.
+    /// A connection to an engine failed, or a prune removed the image. No engine has refused anything.
     pub(crate) is_transient: bool,
 }
 
@@ -210,6 +210,9 @@ impl Images {
                     Some(id) => {
                         tracing::info!(%from, ms = millis(began), "image transferred");
                         return Ok(id);
+                    }
+                    None if !differ(source, host) || name_on(image, source, host) == image.tag => {
+                        Reason::transient("it was removed as soon as it had arrived")
                     }
                     None => Reason::permanent(format!(
                         "it has another id there: {from} and {} keep images in different kinds of stores; give it a tag",

@@ -14,7 +14,7 @@ use api_compat::json::view::Malformed;
 use api_compat::networks::members as network_members;
 use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_engine::{EngineReply, Host, ListKind, StartOutcome};
+use flotilla_engine::{EngineReply, Host, StartOutcome};
 use flotilla_model::inventory::{Container, RunState, tag_name};
 use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
@@ -85,7 +85,6 @@ impl Rescheduler {
                     .await
             }
             Some(_) => Err(JobError::Pending("the term has ended")),
-            None if self.has_lost_image(host, &outcome).await => Err(failure(placement, outcome)),
             None => {
                 let ended =
                     self.services
@@ -101,20 +100,6 @@ impl Rescheduler {
                 Err(failure(placement, outcome))
             }
         }
-    }
-
-    /// Returns true if a create has failed because its image was just removed from the node, as by a prune there. The next
-    /// attempt copies it from another node.
-    async fn has_lost_image(&self, host: &Host, outcome: &Result<EngineReply, Error>) -> bool {
-        let message = outcome
-            .as_ref()
-            .map(EngineReply::message)
-            .unwrap_or_default();
-        let Some(name) = message.strip_prefix("No such image: ") else {
-            return false;
-        };
-        host.reread(ListKind::Images).await;
-        (self.core.image(name)).is_some_and(|it| it.id_on(&host.images()).is_none())
     }
 
     /// Completes the create of a replacement that was interrupted before its binding.

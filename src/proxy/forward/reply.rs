@@ -86,6 +86,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         | flotilla_control::Error::NetworkNotGone { .. }
         | flotilla_control::Error::NetworkMayBeInUse { .. }
         | flotilla_control::Error::ImageTransferFailed { .. }
+        | flotilla_control::Error::ImageRemoved { .. }
         | flotilla_control::Error::FileTransferFailed(_)
         | flotilla_control::Error::Late(_) => ApiError::unavailable(error.to_string()),
         flotilla_control::Error::Refused(Refusal::NameTaken {

@@ -13,7 +13,7 @@ mod two_tiers;
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use integration::cluster::Cluster;
 use integration::harness::{Suite, case};
 use integration::lab::{HostSpec, Lab, Spec};
@@ -93,7 +93,10 @@ fn runs(cluster: &Cluster, service: &str, tasks: &str) -> Result<()> {
 /// Waits until a service's update has this state.
 fn update_is(cluster: &Cluster, service: &str, state: &str) -> Result<()> {
     let line = format!("service inspect -f {{{{.UpdateStatus.State}}}} {service}");
-    cluster.wait_for_output(&line, state, TIMEOUT)
+    let tasks = || cluster.ok(&format!("service ps --no-trunc {service}"));
+    cluster
+        .wait_for_output(&line, state, TIMEOUT)
+        .with_context(|| tasks().unwrap_or_default())
 }
 
 /// Waits until `read` returns a text with these words.

@@ -8,8 +8,8 @@ pub const ATTEMPTS: usize = 3;
 pub enum Failure {
     /// The engine has another container with the name, or is creating one.
     NameTaken,
-    /// A connection to an engine failed.
-    Connection,
+    /// A connection to an engine failed, or the image was removed from the node meanwhile.
+    Transient,
     /// The node has no free addresses for a network.
     NoAddresses,
     /// The node lacks a path that the container binds.
@@ -41,14 +41,14 @@ impl Failure {
             Self::NameTaken if may_own_name => Step::Retry,
             // Such an engine refuses at once, so the limit does not apply.
             Self::NoAddresses | Self::NoPath => Step::OtherNode,
-            Self::Connection | Self::Node if tried < ATTEMPTS => Step::OtherNode,
+            Self::Transient | Self::Node if tried < ATTEMPTS => Step::OtherNode,
             _ => Step::GiveUp,
         }
     }
 
     /// Returns true if the failure ends a task. Otherwise the same task is retried.
     pub fn ends_task(self) -> bool {
-        !matches!(self, Self::NameTaken | Self::Connection | Self::Store)
+        !matches!(self, Self::NameTaken | Self::Transient | Self::Store)
     }
 }
 
@@ -62,7 +62,7 @@ mod tests {
         let attempts = [(1, true), (ATTEMPTS - 1, false), (ATTEMPTS, false)];
         for (failure, steps, ends_task) in [
             (Failure::NameTaken, [Retry, GiveUp, GiveUp], false),
-            (Failure::Connection, [OtherNode, OtherNode, GiveUp], false),
+            (Failure::Transient, [OtherNode, OtherNode, GiveUp], false),
             (Failure::NoAddresses, [OtherNode; 3], true),
             (Failure::Node, [OtherNode, OtherNode, GiveUp], true),
             (Failure::Store, [GiveUp; 3], false),
