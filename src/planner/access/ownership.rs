@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::json::view::View as Json;
+use api_compat::networks::list::is_builtin;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
@@ -18,7 +19,7 @@ use flotilla_model::{
 use flotilla_state::stray_volumes::volume_watch;
 use flotilla_state::{Cluster, Object, Refusal};
 
-use super::{check_name, refusal};
+use super::{check_name, images, refusal};
 use crate::requests::containers::lookup::resolve;
 use crate::requests::node_lists::NodeLists;
 use crate::view::{View, called, networks, volumes};
@@ -423,6 +424,29 @@ pub fn team_of_inspected<'a>(
         _ => return None,
     };
     cluster.owner_of(&object)
+}
+
+/// Resolves the reference in the path of a change among the team's objects. The result names the same object in the whole
+/// cluster.
+pub fn changed_object(
+    view: &View<'_>,
+    team: &Team,
+    operation: Operation,
+    reference: &str,
+) -> Option<String> {
+    let cluster = view.cluster;
+    let file_id = |kind| Some(file(cluster, team, kind, reference).ok()?.id.to_string());
+    match operation.name().split_once('.')?.0 {
+        "container" => container(view, &team.name, reference).ok(),
+        "network" if is_builtin(reference) => Some(reference.to_owned()),
+        "network" => Some(network(cluster, team, reference).ok()?.id.to_string()),
+        "volume" => owns_volume(view, &team.name, reference).then(|| reference.to_owned()),
+        "service" => Some(service(cluster, team, reference).ok()?.id.to_string()),
+        "secret" => file_id(Kind::Secret),
+        "config" => file_id(Kind::Config),
+        "image" => images::resolve(view, team, reference).map(|_| reference.to_owned()),
+        _ => None,
+    }
 }
 
 /// Returns a warning for each of these volumes and networks that a team owns. A team may have taken the name first.

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{Caller, ClientRole, Team};
-use flotilla_planner::access::{parameters, redaction, visibility};
+use flotilla_planner::access::{ownership, parameters, redaction, visibility};
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 use serde_json::Value;
@@ -117,6 +117,22 @@ pub(crate) fn team_of(proxy: &Proxy, caller: &Caller) -> Result<Option<Arc<Team>
         .map(|team| proxy.manager.cluster().team(team).cloned());
     team.transpose()
         .map_err(|removed| ApiError::forbidden(removed.to_string()))
+}
+
+/// Returns a reference that names the same object in the whole cluster as the one in the path of a change does for the
+/// caller. Returns `None` if the caller has no such object.
+pub(crate) fn changed_object(
+    proxy: &Proxy,
+    caller: &Caller,
+    operation: Operation,
+    reference: &str,
+) -> Option<String> {
+    let Some(team) = team_of(proxy, caller).ok()? else {
+        return Some(reference.to_owned());
+    };
+    proxy
+        .manager
+        .view(|view| ownership::changed_object(view, &team, operation, reference))
 }
 
 /// Checks and rewrites a team's request. Returns a response if no handler is needed.

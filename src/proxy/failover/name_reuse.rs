@@ -9,6 +9,7 @@ use flotilla_model::Realm;
 use jiff::Timestamp;
 
 use crate::Proxy;
+use crate::access::changed_object;
 use crate::forward::exchange::Exchange;
 
 /// The time at which the name was assigned, as known before the first attempt.
@@ -28,6 +29,9 @@ impl ReuseGuard {
             Operation::ImageRemove => proxy.manager.images.tag_before(name).map(|tag| tag.at),
             _ => None,
         };
+        let (caller, operation) = (&exchange.peer.caller, exchange.route.operation);
+        let assigned =
+            assigned.filter(|_| changed_object(proxy, caller, operation, name).is_some());
         if !exchange.attempt.is_repeated {
             self.0 = assigned;
         }

@@ -15,7 +15,7 @@ use flotilla_transport::full;
 use http::StatusCode;
 
 use crate::Proxy;
-use crate::access::container_reference;
+use crate::access::changed_object;
 use crate::docker::{images, networks, swarm, volumes};
 use crate::failover::attempt::status_of;
 use crate::failover::leader::{Outdated, catch_up};
@@ -61,32 +61,33 @@ impl Precondition {
         if self.was_applicable {
             return;
         }
-        let (operation, name) = (exchange.route.operation, exchange.name());
+        let (operation, caller) = (exchange.route.operation, &exchange.peer.caller);
+        // Another owner's object must make no difference to the response.
+        let Some(name) = &changed_object(proxy, caller, operation, exchange.name()) else {
+            return;
+        };
+        let is_member = || networks::membership_of(proxy, caller, operation, name, body);
         self.was_applicable = match operation {
             O::NetworkRemove => {
                 self.network = networks::id_of(proxy, name);
                 networks::is_known(proxy, name)
             }
-            O::NetworkConnect => networks::membership_of(proxy, exchange, body) == Some(false),
-            O::NetworkDisconnect => networks::membership_of(proxy, exchange, body) == Some(true),
+            O::NetworkConnect => is_member() == Some(false),
+            O::NetworkDisconnect => is_member() == Some(true),
             O::VolumeRemove => volumes::is_known(proxy, name),
             O::ServiceRemove | O::NodeRemove | O::SecretRemove | O::ConfigRemove => {
                 swarm::is_known(proxy, operation, name)
             }
             O::SwarmLeave => proxy.manager.cluster().swarm().is_some(),
             O::ServiceUpdate => {
-                self.rollback = swarm::Rollback::from_request(proxy, exchange);
+                self.rollback = swarm::Rollback::from_request(proxy, exchange, name);
                 self.rollback.is_some()
             }
             O::ImageRemove => {
                 self.removed = images::would_remove(proxy, name);
                 self.removed.is_some()
             }
-            _ => {
-                effect(operation).is_some()
-                    && container_reference(proxy, &exchange.peer.caller, name)
-                        .is_ok_and(|name| self.record_container(proxy, operation, &name))
-            }
+            _ => effect(operation).is_some() && self.record_container(proxy, operation, name),
         };
     }
 

@@ -19,6 +19,7 @@ use http::StatusCode;
 use super::connect_errors;
 use super::lookup::find;
 use crate::Proxy;
+use crate::access::container_reference;
 use crate::failover::attempt::status_of;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine, from_manager};
@@ -91,10 +92,17 @@ fn member_in(operation: Operation, body: &[u8]) -> Result<Member, ApiError> {
 }
 
 /// Returns true if the container of a request is in its network. `None` if this manager does not know both.
-pub(crate) fn membership_of(proxy: &Proxy, exchange: &Exchange, body: &[u8]) -> Option<bool> {
-    let member = member_in(exchange.route.operation, body).ok()?;
-    let (_, container) = proxy.container(&member.container).ok()?;
-    let network = proxy.manager.view(|view| find(view, exchange.name()));
+pub(crate) fn membership_of(
+    proxy: &Proxy,
+    caller: &Caller,
+    operation: Operation,
+    network: &str,
+    body: &[u8],
+) -> Option<bool> {
+    let member = member_in(operation, body).ok()?;
+    let reference = container_reference(proxy, caller, &member.container).ok()?;
+    let (_, container) = proxy.container(&reference).ok()?;
+    let network = proxy.manager.view(|view| find(view, network));
     Some(membership::is_in(&container, &network.ok()?))
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let version = version_in(&exchange, "service")?;
     let query = exchange.query()?;
-    let id = id_of(proxy, &exchange)?;
+    let id = id_of(proxy, exchange.name())?;
     let mut of_spec = Vec::new();
     let update = match query.text("rollback") {
         "" | "none" => {
@@ -92,11 +92,15 @@ pub(crate) struct Rollback {
 
 impl Rollback {
     /// Reads an update. `None` unless it rolls back the version that this manager has.
-    pub(crate) fn from_request(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
+    pub(crate) fn from_request(
+        proxy: &Proxy,
+        exchange: &Exchange,
+        reference: &str,
+    ) -> Option<Self> {
         if exchange.query().ok()?.text("rollback") != "previous" {
             return None;
         }
-        let service = id_of(proxy, exchange).ok()?;
+        let service = id_of(proxy, reference).ok()?;
         let version = version_in(exchange, "service").ok()?;
         let cluster = proxy.manager.cluster();
         let known = cluster
@@ -162,15 +166,15 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
 
 /// `DELETE /services/{id}`.
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let id = id_of(proxy, &exchange)?;
+    let id = id_of(proxy, exchange.name())?;
     let services = &proxy.manager.services;
     let removed = services.remove_service(id, &exchange.peer.caller);
     removed.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
 
-fn id_of(proxy: &Proxy, exchange: &Exchange) -> Result<ServiceId, ApiError> {
-    let find = |view: &View<'_>| Ok::<_, ApiError>(find_service(view, exchange.name())?.id);
+fn id_of(proxy: &Proxy, reference: &str) -> Result<ServiceId, ApiError> {
+    let find = |view: &View<'_>| Ok::<_, ApiError>(find_service(view, reference)?.id);
     proxy.manager.view(find)
 }
 
