@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{Client, Reply, nanos};
+use crate::isolation::limits::is_barred;
 
 /// Swarm mode's default task history limit per slot.
 const DEFAULT_HISTORY_LIMIT: u64 = 5;
@@ -268,6 +269,10 @@ impl Client {
         // The API shows no ports of a pending task.
         for task in &mut tasks {
             let spec = known(task).and_then(|known| ServiceSpec::parse(seen.spec_of(known)?).ok());
+            let team = known(task).and_then(|known| seen.service(known.service)?.team.as_ref());
+            task.is_barred = spec
+                .as_ref()
+                .is_some_and(|spec| is_barred(&seen, team, spec));
             task.ports = spec.map(|spec| spec.ports).unwrap_or_default();
         }
         // Simulated time does not pass during a commit, so a task and its successor can have the same age.
@@ -329,6 +334,7 @@ fn read_task(
         is_current: current.contains(&id),
         cpu_nanos: reserved["NanoCPUs"].as_u64().unwrap_or_default(),
         ports: Vec::new(),
+        is_barred: false,
         id,
         slot: match global.contains(&service) {
             true => text(&object["NodeID"]),

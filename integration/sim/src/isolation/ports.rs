@@ -26,6 +26,13 @@ pub(crate) fn violations(before: &Cluster, now: &Cluster) -> Vec<String> {
     ports.into_iter().map(describe).collect()
 }
 
+/// Returns true if another owner publishes this TCP port.
+pub(super) fn has_other_owner(cluster: &Cluster, owner: Option<&TeamName>, number: u16) -> bool {
+    let all = publications(cluster);
+    all.iter()
+        .any(|one| one.port == (Protocol::Tcp, number) && one.team != owner)
+}
+
 fn shared(cluster: &Cluster) -> BTreeSet<(Protocol, u16)> {
     let all = publications(cluster);
     let mut ports = BTreeSet::new();

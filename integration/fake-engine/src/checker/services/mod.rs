@@ -22,10 +22,6 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 const OBSERVATION_DELAY: Duration = Duration::from_secs(10);
 /// The time after which the cluster no longer waits for an engine to stop a container.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Identifies the reason of a task that would exceed its team's quota.
-const OVER_QUOTA: &str = "quota of team";
-/// Identifies the reason of a task whose port has another owner.
-const PORT_OWNED: &str = "belongs to";
 
 /// A client's request about a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,6 +91,8 @@ pub struct Task {
     pub cpu_nanos: u64,
     /// The ports that its own spec publishes.
     pub ports: Vec<PortConfig>,
+    /// It may run on no node: its team's quota has too little left, or one of its ports has another owner.
+    pub is_barred: bool,
     /// The desired state.
     pub desired: TaskState,
     /// The observed state.
@@ -472,9 +470,7 @@ impl ServiceCheck<'_> {
             TaskState::Pending if task.error.is_empty() => {
                 Some("it is pending without a reason".to_owned())
             }
-            TaskState::Pending if task.error.contains(OVER_QUOTA) => None,
-            // A service does not keep the ports of its earlier specs.
-            TaskState::Pending if !task.is_current && task.error.contains(PORT_OWNED) => None,
+            TaskState::Pending if task.is_barred => None,
             TaskState::Pending => {
                 let capacity = self
                     .capacities

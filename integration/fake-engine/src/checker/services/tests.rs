@@ -48,6 +48,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (ServiceListin
             is_current,
             cpu_nanos: 1_000_000_000,
             ports: Vec::new(),
+            is_barred: false,
             desired: match (is_forgotten, state.is_terminal()) {
                 (true, _) => TaskState::Remove,
                 (_, true) => TaskState::Shutdown,
@@ -281,4 +282,20 @@ fn old_task_of_a_paused_update_is_sized_by_its_own_spec() {
     assert!(is_wrong("paused", 1, 1));
     assert!(is_wrong("updating", 3, 2));
     assert!(is_wrong("completed", 3, 2));
+}
+
+#[test]
+fn a_task_waits_for_a_quota_only_if_it_is_used_up() {
+    let is_wrong = |is_barred| {
+        let tasks = "1:pending=the CPU quota of team shop is exceeded";
+        let (mut listed, engines) = listed(&replicated(1), "", tasks);
+        listed.tasks[0].is_barred = is_barred;
+        let capacity = FreeCapacity {
+            cpu_nanos: 1_000_000_000,
+            ..FreeCapacity::default()
+        };
+        !check(&[], &listed, &[capacity], &engines).is_empty()
+    };
+    assert!(is_wrong(false));
+    assert!(!is_wrong(true));
 }
