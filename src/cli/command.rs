@@ -2,8 +2,10 @@
 //!
 //! **Invariant**: only the commands themselves print.
 
-use std::io;
+use std::io::{self, Write};
 use std::path::PathBuf;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::Environment;
 use crate::address::Target;
@@ -100,4 +102,25 @@ pub(super) fn with_client(
         Err(Error::System(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }
+}
+
+/// Deletes objects of a collection, and prints their names. A failure does not keep the others from being deleted.
+pub(super) async fn delete_each(
+    client: &Client,
+    collection: &str,
+    names: &[String],
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut failed = Vec::new();
+    for name in names {
+        let path = format!(
+            "{collection}/{}",
+            utf8_percent_encode(name, NON_ALPHANUMERIC)
+        );
+        match client.delete(&path).await {
+            Ok(()) => writeln!(out, "{name}")?,
+            Err(error) => failed.push(error),
+        }
+    }
+    failed.is_empty().then_some(()).ok_or(Error::Some(failed))
 }

@@ -9,7 +9,7 @@ use flotilla_model::resources::Kind;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::command::{Error, with_client};
+use crate::command::{Error, delete_each, with_client};
 use crate::node_table::aligned;
 
 /// The arguments of `flotilla team`.
@@ -131,16 +131,7 @@ impl Team {
                     false => Ok(write!(out, "{}", table(&teams))?),
                 }
             }
-            Command::Rm { names } => {
-                let mut failed = Vec::new();
-                for name in names {
-                    match client.delete(&path(&name)).await {
-                        Ok(()) => writeln!(out, "{name}")?,
-                        Err(error) => failed.push(error),
-                    }
-                }
-                failed.is_empty().then_some(()).ok_or(Error::Some(failed))
-            }
+            Command::Rm { names } => delete_each(client, TEAMS, &names, out).await,
         })
     }
 }

@@ -4,10 +4,9 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{self, ClientRole, USERS, UserRequest};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::command::{Error, with_client};
+use crate::command::{Error, delete_each, with_client};
 use crate::node_table::aligned;
 
 /// The arguments of `flotilla user`.
@@ -92,17 +91,7 @@ impl User {
                 }
                 Ok(write!(out, "{}", table(&users))?)
             }
-            Command::Rm { names } => {
-                let mut failed = Vec::new();
-                for name in names {
-                    let path = format!("{USERS}/{}", utf8_percent_encode(&name, NON_ALPHANUMERIC));
-                    match client.delete(&path).await {
-                        Ok(()) => writeln!(out, "{name}")?,
-                        Err(error) => failed.push(error),
-                    }
-                }
-                failed.is_empty().then_some(()).ok_or(Error::Some(failed))
-            }
+            Command::Rm { names } => delete_each(client, USERS, &names, out).await,
         })
     }
 }
