@@ -34,7 +34,7 @@ pub struct DetailedAuditLog {
     pub problems: Vec<String>,
 }
 
-/// One request, with the object that it concerned and the change that it asked for.
+/// One request, with the object that it concerned and the change that it requested.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]

@@ -54,7 +54,7 @@ pub fn judge(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiErro
     })?;
     let spec = ServiceSpec::parse(&text)?;
     check_name(team, &spec.name)?;
-    // A stack may have had several owners since before this rule.
+    // An earlier release may have left a stack with several owners, whose services can still be updated.
     let before = view.cluster.service_named(&spec.name);
     if before
         .is_none_or(|before| stack_in(before.spec.text.as_bytes()) != stack_in(text.as_bytes()))

@@ -18,7 +18,7 @@ use crate::Proxy;
 use crate::server::admitted::{ClientStream, Credential};
 use crate::server::raw_hijack::reject_client;
 
-/// Timeout for looking up a name. The host may ask a directory server.
+/// Timeout for looking up a name. The host may query a directory server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The exit code of `getent` for an unknown key.
 const NOT_FOUND: i32 = 2;

@@ -34,7 +34,7 @@ use crate::forward::{splice, with_query};
 
 pub(crate) use results::Results;
 
-/// Timeout for a login, or for a request that the builder answers at once.
+/// Timeout for a login, or for a request to which the builder responds at once.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the caller's team if that has a builder, unless another manager has already dealt with that.

@@ -47,7 +47,7 @@ struct Watch {
     known: Tags,
     /// Each open build has a clone.
     builds: Arc<()>,
-    /// The builder's last failure, and the time until which it is not asked again.
+    /// The builder's last failure, and the time until which it is not contacted again.
     outage: Option<(ApiError, Instant)>,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Build {
 /// The results that are not in the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// The builder could not be asked, so any of the team's images may be outdated.
+    /// The builder could not be reached, so any of the team's images may be outdated.
     pub(super) unknown: Option<ApiError>,
     /// The errors by the cluster's name.
     pub(super) images: BTreeMap<String, ApiError>,
