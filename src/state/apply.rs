@@ -11,6 +11,10 @@ use crate::{
     uploads, volume_holds, volume_moves, volumes,
 };
 
+/// The most that the time between two commands counts towards the expiry of tombstones. A longer pause may be a manager that
+/// has booted with a wrong clock.
+const MAX_COUNTED_PAUSE: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
+
 impl Cluster {
     /// Applies one command. A rejected command changes nothing but the time.
     pub fn apply(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
@@ -380,6 +384,10 @@ fn raise_feature_level(cluster: &mut Cluster, level: u32) -> Change {
 
 /// Advances the cluster's time, and drops expired tombstones with their deferred removals.
 pub(super) fn advance_time(cluster: &mut Cluster, at: jiff::Timestamp) {
+    let uncounted = at.duration_since(cluster.now) - MAX_COUNTED_PAUSE;
+    if uncounted.is_positive() && cluster.feature_level() >= crate::OWNERS {
+        cluster.tombstones.postpone(uncounted);
+    }
     cluster.now = cluster.now.max(at);
     for tombstone in cluster.tombstones.expire(cluster.now) {
         let request = tombstone.request;

@@ -8,7 +8,6 @@ use flotilla_model::{Network, Node, Placement, Service, Task, Volume};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::refusal::Change;
-use crate::tombstones::{Tombstone, Tombstones};
 use crate::{Cluster, services, tasks};
 
 /// A schedule waits out a smaller step back, so that it does not run twice.
@@ -86,9 +85,7 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
             .for_each(shift);
         cluster.put(placement);
     }
-    let mut tombstones: Vec<Tombstone> = before.tombstones.all().cloned().collect();
-    tombstones.iter_mut().for_each(|it| shift(&mut it.until));
-    cluster.tombstones = Tombstones::restored(tombstones);
+    cluster.tombstones.postpone(by);
     edit_all(&mut cluster.volume_moves, |it| {
         shift(&mut Arc::make_mut(it).since)
     });

@@ -105,6 +105,15 @@ impl Tombstones {
         }
     }
 
+    /// Moves the expiry of all tombstones. `by` may be negative.
+    pub(super) fn postpone(&mut self, by: SignedDuration) {
+        let postponed = self.all().map(|tombstone| Tombstone {
+            until: tombstone.until.checked_add(by).unwrap_or(tombstone.until),
+            ..tombstone.clone()
+        });
+        *self = Self::restored(postponed.collect());
+    }
+
     /// Adds a tombstone that starts at `now`. Replaces an older one of the same request.
     pub(super) fn add(&mut self, now: Timestamp, mut tombstone: Tombstone) {
         tombstone.until = now

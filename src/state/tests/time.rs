@@ -61,3 +61,24 @@ fn certificates_outlast_a_clock_that_is_a_year_ahead() {
     world.ok(record(2, "admin", 2 * YEAR));
     assert_eq!(world.cluster.certificates().count(), 2);
 }
+
+#[test]
+fn tombstones_outlast_a_boot_with_a_wrong_clock() {
+    const DAY: i64 = 24 * 3600;
+    let mut world = World::new();
+    world.ok(Command::RaiseFeatureLevel {
+        level: crate::OWNERS,
+    });
+    world.ok(Command::Reserve(reservation(1, "web", 1)));
+    world.ok(Command::Release {
+        request: request(1),
+    });
+    let mut is_kept_after = |days| {
+        world.now += days * DAY;
+        world.ok(down(1));
+        world.cluster.tombstone(request(1)).is_some()
+    };
+    assert!(is_kept_after(365));
+    let further_days = (0..100).take_while(|_| is_kept_after(1)).count();
+    assert_eq!(further_days, 28);
+}
