@@ -27,6 +27,7 @@ use flotilla_runtime::clock;
 use flotilla_state::{Change, Command, ImageRemoval};
 
 use super::Images;
+use super::transfer::has_image;
 use crate::Error;
 
 /// Timeout for moving a tag.
@@ -274,7 +275,10 @@ impl Images {
         local: &str,
     ) -> Result<(), Error> {
         host.reread(ListKind::Images).await;
-        if host.images().find(local).is_some() || self.core.image(reference).is_none() {
+        if host.images().find(local).is_some()
+            || self.core.image(reference).is_none()
+            || has_image(host, local).await
+        {
             return Ok(());
         }
         Err(Error::ImageRemoved {

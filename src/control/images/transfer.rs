@@ -53,6 +53,8 @@ pub(super) const SAVE_START_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) const SAVE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one transfer, whatever the image's size.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+/// Timeout for inspecting an image.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit for one line of an engine's progress messages.
 const LINE_MAX_BYTES: usize = 1 << 20;
 
@@ -211,6 +213,8 @@ impl Images {
                         tracing::info!(%from, ms = millis(began), "image transferred");
                         return Ok(id);
                     }
+                    // An engine does not list an untagged image that is the parent of another.
+                    None if has_image(host, &image.id).await => return Ok(image.id.clone()),
                     None if !differ(source, host) || name_on(image, source, host) == image.tag => {
                         Reason::transient("it was removed as soon as it had arrived")
                     }
@@ -340,6 +344,14 @@ impl Drop for TransferGuard {
 /// Returns true if two engines have different kinds of image stores, which give one image different IDs.
 pub(crate) fn differ(one: &Host, other: &Host) -> bool {
     one.facts().images_in_containerd != other.facts().images_in_containerd
+}
+
+/// Returns true if the engine confirms that it has an image.
+pub(super) async fn has_image(host: &Host, reference: &str) -> bool {
+    let inspected = host
+        .within(INSPECT_TIMEOUT, host.inspect_image(&reference))
+        .await;
+    inspected.is_ok_and(|reply| reply.status.is_success())
 }
 
 fn millis(since: Instant) -> u64 {

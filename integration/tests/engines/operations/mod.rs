@@ -56,6 +56,10 @@ pub(crate) fn suite() -> Suite {
             "pruned_images_do_not_pause_an_update",
             releases::pruned_images,
         ),
+        case(
+            "a_task_runs_from_an_image_that_its_node_hides",
+            releases::hidden_image,
+        ),
         case("prunes_keep_what_a_service_needs", prunes::of_services),
         case("waiting_and_failed_tasks_are_explained", causes::tasks),
         case(

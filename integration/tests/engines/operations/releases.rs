@@ -146,3 +146,21 @@ pub(super) fn pruned_images(lab: &Lab) -> Result<()> {
     update_is(&cluster, "app", "completed")?;
     runs(&cluster, "app", "4/4")
 }
+
+/// An engine with the classic store does not list an untagged image that is the parent of another.
+pub(super) fn hidden_image(lab: &Lab) -> Result<()> {
+    let cluster = swarm(lab)?;
+    for line in [
+        "run --name base busybox touch /file",
+        "commit base child",
+        "rm base",
+        "rmi busybox",
+    ] {
+        lab.host(1).docker(&line.split(' ').collect::<Vec<_>>())?;
+    }
+    cluster.ok(
+        "service create -d --no-resolve-image --name app --constraint node.hostname==host2 --restart-condition none \
+         busybox sleep 600",
+    )?;
+    runs(&cluster, "app", "1/1")
+}
