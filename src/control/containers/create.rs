@@ -40,7 +40,9 @@ use raft_store::ProposeError;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::engine_create::{self, Prepared, created, failure, failure_reason};
+use crate::containers::engine_create::{
+    self, Prepared, created, failure, failure_reason, stored_needs,
+};
 use crate::containers::resumed_create::{OUTCOME_TIMEOUT, id_of_attempt};
 use crate::containers::{bind_paths, name_generator};
 use crate::job_error::log_if_failed;
@@ -480,7 +482,7 @@ impl Containers {
                     claim: self.core.view(|view| view.claim(input.wanted)),
                     generic: input.wanted.generic.clone(),
                     exposed: choice.exposed(),
-                    needs: input.wanted.needed().collect(),
+                    needs: self.core.view(|view| stored_needs(view, input)),
                     dns: dns.map(Arc::new),
                     stop_timeout,
                     auto_remove: input.wanted.auto_remove,

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use api_compat::ApiVersion;
-use api_compat::containers::create::{Body, EngineNetwork};
+use api_compat::containers::create::{Body, DependencyKind, EngineNetwork};
 use api_compat::containers::dns::NodeOptions;
 use api_compat::extensions::original_request::Requested;
 use api_compat::extensions::{dns_names, ingress, internal_objects, labels};
@@ -20,6 +20,7 @@ use flotilla_planner::access::{check_inherited_labels, ownership};
 use flotilla_planner::disks::log_limit::with_log_limit;
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
+use flotilla_planner::requests::containers::lookup::resolve;
 use flotilla_planner::requests::containers::retry::Failure;
 use flotilla_planner::scheduler::{self, Choice, CreateInput, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, networks, overlay, precedence};
@@ -238,6 +239,20 @@ fn with_needs(
         Some(known)
     });
     Ok(is_renamed.get().then(|| body.finish()))
+}
+
+/// Returns the containers that a new one depends on, as its engine stores them: by ID if they share a namespace, and otherwise
+/// as the client named them.
+pub(crate) fn stored_needs(view: &View<'_>, input: &CreateInput<'_>) -> Box<[String]> {
+    let needs = input.wanted.needs.iter().zip(input.wanted.needed());
+    let stored = needs.map(|(need, name)| match need.kind {
+        DependencyKind::Link | DependencyKind::VolumesFrom => name,
+        DependencyKind::Network | DependencyKind::Pid | DependencyKind::Ipc => {
+            let found = resolve(view, &name).ok().flatten();
+            found.map_or(name, |container| container.id.to_string())
+        }
+    });
+    stored.collect()
 }
 
 /// Writes the host ports that the cluster chose.

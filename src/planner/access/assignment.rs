@@ -17,7 +17,7 @@ use flotilla_state::{Object, Refusal};
 use serde_json::Value;
 
 use super::container::{self, Source};
-use super::withdrawn::shared_references;
+use super::withdrawn::{shared_references, sharing_partners};
 use super::{check_name, check_references, ownership, service};
 use crate::requests::containers::lookup::resolve;
 use crate::scheduler::is_engine_socket;
@@ -163,9 +163,15 @@ pub fn check_shared(
     spec: &[u8],
 ) -> Result<(), ApiError> {
     let has_changed = |one: &Placement| changed.contains(&Object::Container(one.request));
-    for reference in shared_references(spec) {
-        let other = resolve(view, &reference).ok().flatten();
-        if let Some(other) = other.and_then(|other| view.cluster.placement_of(other.id))
+    let observed = placement.container.and_then(|id| view.inventory.get(&id));
+    if observed.is_none_or(|it| it.details.is_none()) && !shared_references(spec).is_empty() {
+        return Err(ApiError::unavailable(format!(
+            "it is not known yet with which containers {} shares namespaces: try again when its node is up",
+            placement.name
+        )));
+    }
+    for other in sharing_partners(view, placement, spec) {
+        if let Some(other) = view.cluster.placement_of(other)
             && other.team != placement.team
             && (has_changed(placement) || has_changed(other))
         {

@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::container::{grant_for_capability, ungranted_port};
 use super::schema::{items, members, text};
 use super::{binds, images, names, objects, ownership, refusal, service};
+use crate::requests::containers::lookup::resolve;
 use crate::scheduler::is_engine_socket;
 use crate::view::View;
 
@@ -75,8 +76,25 @@ pub fn shared_with(body: &[u8]) -> Vec<ContainerId> {
     references.iter().filter_map(|id| id.parse().ok()).collect()
 }
 
-/// Like [`shared_with`], for any body. An admin's may have names.
-pub fn shared_references(body: &[u8]) -> Vec<String> {
+/// Returns the containers with which an existing one shares namespaces or mounts. A name in its create body may have changed
+/// hands since, so this includes the IDs that its engine has stored.
+pub fn sharing_partners(view: &View<'_>, placement: &Placement, body: &[u8]) -> Vec<ContainerId> {
+    let references = shared_references(body);
+    let named = references
+        .iter()
+        .filter_map(|reference| resolve(view, reference).ok()?);
+    let observed = placement
+        .container
+        .and_then(|id| view.inventory.get(&id)?.details.as_ref());
+    let stored = observed.iter().flat_map(|details| &details.needs);
+    named
+        .map(|container| container.id)
+        .chain(stored.filter_map(|id| id.parse().ok()))
+        .collect()
+}
+
+/// Returns the names or IDs in a create body. An admin's may have names.
+pub(super) fn shared_references(body: &[u8]) -> Vec<String> {
     let Some(host) = Json::parse(body)
         .ok()
         .and_then(|body| body.get_folded("HostConfig"))

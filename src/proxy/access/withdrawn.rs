@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{ContainerId, Grant, Placement, Team};
+use flotilla_planner::access::ownership::team_of_id;
 use flotilla_planner::access::withdrawn::{
-    refuse, shared_references, used_by_container, used_by_network, used_by_service,
+    refuse, sharing_partners, used_by_container, used_by_network, used_by_service,
 };
 
 use crate::Proxy;
@@ -134,9 +135,11 @@ async fn used(
     let grants = proxy
         .manager
         .view(|view| used_by_container(view, team, placement, &spec));
-    let references = shared_references(&spec);
-    let others = references
-        .iter()
-        .filter_map(|reference| proxy.container(reference).ok());
-    Ok((grants, others.map(|(_, container)| container.id).collect()))
+    let others = proxy.manager.view(|view| {
+        let mut others = sharing_partners(view, placement, &spec);
+        // Another owner's container has only taken over a name.
+        others.retain(|id| team_of_id(view, *id) == Some(&team.name));
+        others
+    });
+    Ok((grants, others))
 }

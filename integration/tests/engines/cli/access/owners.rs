@@ -230,6 +230,16 @@ fn projects(lab: &Lab) -> Result<()> {
     ] {
         admin.fails(&format!("flotilla owner set blog {object}"), error)?;
     }
+    admin.ok("docker rename main first")?;
+    admin.fails(
+        "flotilla owner set blog container/first",
+        "container side uses container first",
+    )?;
+    admin.ok(&format!(
+        "docker rename first main; flotilla owner set blog container/main container/side
+         docker rename main first; docker run -d --name main -v /etc:/host {SLEEP}"
+    ))?;
+    blog.ok("docker exec side true")?;
     admin.ok(&format!(
         "docker service create --name web {}; flotilla owner set shop service/web",
         server("web")
