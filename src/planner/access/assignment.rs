@@ -11,14 +11,14 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::files::{Bind, paths};
 use flotilla_model::inventory::Container;
 use flotilla_model::{
-    LOCAL_DRIVER, NodeId, Placement, Realm, Service, Team, VolumeKind, VolumeSpec,
+    LOCAL_DRIVER, Network, NodeId, Placement, Realm, Service, Team, VolumeKind, VolumeSpec,
 };
 use flotilla_state::{Object, Refusal};
 use serde_json::Value;
 
 use super::container::{self, Source};
 use super::withdrawn::{shared_references, sharing_partners};
-use super::{check_name, check_references, ownership, service};
+use super::{check_name, check_references, objects, ownership, service};
 use crate::requests::containers::lookup::resolve;
 use crate::scheduler::is_engine_socket;
 use crate::view::View;
@@ -202,18 +202,40 @@ pub fn check_volume(
     {
         return Ok(None);
     }
-    let risk = format!(
-        "volume {name} has a driver or options that may give the team a path or a device of a host"
-    );
+    expect_named("volume", name, "a path or a device of a host", requested).map(Some)
+}
+
+/// Like [`check_volume`], for a network that a team could not have created.
+pub fn check_network(network: &Network, requested: &[String]) -> Result<Option<String>, ApiError> {
+    if objects::is_plain_network(network.spec.as_bytes()) {
+        return Ok(None);
+    }
+    expect_named(
+        "network",
+        &network.name,
+        "an interface of a host",
+        requested,
+    )
+    .map(Some)
+}
+
+/// Returns the warning about an object that leads to `reach`, or fails if the request does not name the object.
+fn expect_named(
+    kind: &str,
+    name: &str,
+    reach: &str,
+    requested: &[String],
+) -> Result<String, ApiError> {
+    let risk = format!("{kind} {name} has a driver or options that may give the team {reach}");
     let is_named = |text: &String| {
         let parts = text.trim().split_once('/');
-        parts.is_some_and(|(kind, named)| kind.eq_ignore_ascii_case("volume") && named == name)
+        parts.is_some_and(|(given, named)| given.eq_ignore_ascii_case(kind) && named == name)
     };
     if requested.iter().any(is_named) {
-        return Ok(Some(risk));
+        return Ok(risk);
     }
     Err(ApiError::conflict(format!(
-        "{risk}: add volume/{name} if you mean to hand it over"
+        "{risk}: add {kind}/{name} if you mean to hand it over"
     )))
 }
 

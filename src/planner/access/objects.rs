@@ -1,5 +1,6 @@
 //! Judges a team's bodies for exec instances, logins, networks, volumes, secrets and configs.
 
+use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use flotilla_model::{Grant, Team};
@@ -15,6 +16,9 @@ const NETWORK_OPTIONS: [&str; 3] = [
     "com.docker.network.driver.mtu",
     "encrypted",
 ];
+
+const NETWORK_DRIVERS: [&str; 2] = ["bridge", "overlay"];
+const IPAM_DRIVERS: [&str; 1] = ["default"];
 
 const DEFAULT_REGISTRY: [&str; 4] = [
     "",
@@ -33,8 +37,8 @@ pub fn network(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiEr
     let network = schema::read(team, body, shapes::NETWORK)?;
     check_name(team, text(&network["Name"]))?;
     references::check_project_label(view, team, &network)?;
-    one_of(team, ("", &network), "Driver", &["bridge", "overlay"])?;
-    one_of(team, ("IPAM.", &network["IPAM"]), "Driver", &["default"])?;
+    one_of(team, ("", &network), "Driver", &NETWORK_DRIVERS)?;
+    one_of(team, ("IPAM.", &network["IPAM"]), "Driver", &IPAM_DRIVERS)?;
     if has_subnets(&network) {
         expect_grant(team, "IPAM.Config", &Grant::Subnets)?;
     }
@@ -44,6 +48,23 @@ pub fn network(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiEr
         return Err(admin_only(team, format!("Options with {option:.80}")));
     }
     Ok(network)
+}
+
+/// Returns true if the body of a network create has only the drivers and options that a team may use.
+pub(super) fn is_plain_network(body: &[u8]) -> bool {
+    let Ok(body) = Json::parse(body) else {
+        return false;
+    };
+    let has_driver = |object: Option<Json<'_>>, allowed: &[&str]| {
+        let driver = object.and_then(|it| it.get_folded("Driver")?.str());
+        driver.is_none_or(|driver| driver.is_empty() || allowed.contains(&&*driver))
+    };
+    let options = body.get_folded("Options").into_iter();
+    has_driver(Some(body), &NETWORK_DRIVERS)
+        && has_driver(body.get_folded("IPAM"), &IPAM_DRIVERS)
+        && options
+            .flat_map(|options| options.members())
+            .all(|option| NETWORK_OPTIONS.contains(&&*option.key))
 }
 
 /// Returns true if the body of a network create chooses addresses. They take over the host's route to them.

@@ -50,6 +50,9 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
                 Object::Volume(name) => proxy
                     .manager
                     .view(|view| assignment::check_volume(view, name, &request.objects))?,
+                Object::Network(id) if let Some(network) = next.network(*id) => {
+                    assignment::check_network(network, &request.objects)?
+                }
                 _ => check(proxy, &next, team, object).await?,
             });
         }
