@@ -95,6 +95,28 @@ pub fn check_for_admin(view: &View<'_>, body: &[u8]) -> Result<(), ApiError> {
     team.map_or(Ok(()), |team| Err(owned("stack", &stack, team)))
 }
 
+/// Fails if an admin's update moves a service into another owner's stack.
+pub fn check_update_for_admin(view: &View<'_>, spec: &[u8]) -> Result<(), ApiError> {
+    let name = Json::parse(spec)
+        .ok()
+        .and_then(|it| it.get_folded("Name")?.str());
+    let service = name.and_then(|name| view.cluster.service_named(&name));
+    let (Some(service), Some(stack)) = (service, stack_in(spec)) else {
+        return Ok(());
+    };
+    if stack_in(service.spec.text.as_bytes()).is_some_and(|before| before == stack) {
+        return Ok(());
+    }
+    match stack_owners(view, &stack).find(|owner| *owner != service.team.as_ref()) {
+        None => Ok(()),
+        Some(Some(team)) => Err(owned("stack", &stack, team)),
+        Some(None) => Err(ApiError::conflict(format!(
+            "stack {stack:.80} belongs to the admins: take the service over first, with `flotilla owner unset service/{}`",
+            service.name
+        ))),
+    }
+}
+
 /// Returns the owners of a stack's services. The client puts the stack's name before theirs.
 fn stack_owners<'a>(
     view: &View<'a>,

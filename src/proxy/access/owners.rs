@@ -28,11 +28,11 @@ pub(crate) fn applies(proxy: &Proxy, exchange: &Exchange) -> bool {
     if is_list(operation) {
         return exchange.raw_query().contains(FILTER);
     }
-    (is_inspect(operation) || is_create(operation))
+    (is_inspect(operation) || is_create(operation) || operation == Operation::ServiceUpdate)
         && proxy.manager.cluster().teams().next().is_some()
 }
 
-/// Handles a list, an inspect or a create, within the client's rights.
+/// Handles a list, an inspect, a create or a service update, within the client's rights.
 pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let operation = exchange.route.operation;
     if is_list(operation)
@@ -42,6 +42,13 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     if is_create(operation) && exchange.peer.caller.role.is_admin() {
         check_create(proxy, &mut exchange).await?;
+    }
+    if operation == Operation::ServiceUpdate && exchange.peer.caller.role.is_admin() {
+        let body = exchange.read_body().await?;
+        proxy
+            .manager
+            .view(|view| projects::check_update_for_admin(view, &body))?;
+        *exchange.request.body_mut() = full(body);
     }
     let mut reply = proxy.handle_by_role(exchange).await?;
     if is_inspect(operation) && reply.status().is_success() {
