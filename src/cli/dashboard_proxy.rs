@@ -57,6 +57,7 @@ impl LocalProxy {
             name: String::new(),
             role: Role::All,
             certificate: None,
+            account: None,
         };
         let session = Session {
             visitor,

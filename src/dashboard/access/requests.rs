@@ -29,6 +29,10 @@ pub struct Visitor {
     pub role: Role,
     /// The certificate of the client that created the link. Revoking it ends the session.
     pub certificate: Option<Serial>,
+    /// The account on the manager's host that created the link, unless it is always an admin. The session ends if it loses
+    /// the role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
 }
 
 /// Authenticates a request from the trusted proxy and rewrites it to the manager's dashboard route.
@@ -53,6 +57,7 @@ fn forwarded_user(headers: &HeaderMap) -> Option<Visitor> {
         name: format!("{name} (by proxy)"),
         role,
         certificate: None,
+        account: None,
     })
 }
 

@@ -41,6 +41,7 @@ fn link(gate: &mut Gate, seed: u8) -> String {
         name: "alice".into(),
         role: Role::Look,
         certificate: None,
+        account: None,
     };
     let random = LinkSecrets {
         token: [seed; 24],

@@ -3,7 +3,7 @@
 //! **Invariant**: an account that cannot be identified is an admin only while every account is one.
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{Caller, User};
+use flotilla_model::{Caller, ClientRole, User};
 use flotilla_state::Cluster;
 
 /// The owner of a local process.
@@ -65,6 +65,12 @@ pub fn caller_of(cluster: &Cluster, account: &Account) -> Result<Caller, ApiErro
     }
 }
 
+/// Returns the role of the account with this [name](Account::name), if it covers the whole cluster.
+pub fn cluster_wide_role(cluster: &Cluster, name: &str) -> Option<ClientRole> {
+    let caller = caller_of(cluster, &Account::Named(name.to_owned())).ok()?;
+    caller.team.is_none().then_some(caller.role)
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_model::{ClientRole, Policy};
@@ -103,10 +109,14 @@ mod tests {
                 team: None,
             },
         };
+        let role_of_ann = |world: &World| world.view(|view| cluster_wide_role(view.cluster, "ann"));
         assert_eq!(rights(&world), [admin; 5]);
+        assert_eq!(role_of_ann(&world), Some(ClientRole::Admin));
         world.apply(ann(Some(ClientRole::Viewer)));
+        assert_eq!(role_of_ann(&world), Some(ClientRole::Viewer));
         assert_eq!(rights(&world), [admin, "ann viewer", admin, admin, "503"]);
         world.apply(ann(None));
+        assert_eq!(role_of_ann(&world), None);
         assert_eq!(rights(&world), [admin, "403", admin, admin, "503"]);
         world.apply(Command::SetPolicy(Policy {
             refuses_unlisted_users: true,

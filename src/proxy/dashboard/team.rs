@@ -15,6 +15,7 @@ use flotilla_dashboard::access::{
 use flotilla_model::admin_api::{DASHBOARD, Link, LinkRequest};
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Caller, ClientRole};
+use flotilla_planner::access::accounts::cluster_wide_role;
 use flotilla_planner::access::roles::Permission;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
@@ -42,9 +43,6 @@ use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 use crate::server::cross_origin::Transport;
 use crate::server::listener::ACCEPT_RETRY_DELAY;
-
-/// Follows the name of a link's creator in that of its visitor.
-const BY_LINK: &str = " (by link)";
 
 /// The page that ends a session.
 const SIGN_OUT: &str = "sign-out";
@@ -184,9 +182,10 @@ pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let (gate, address) = gate(proxy)?;
     tracing::info!(by = %peer.caller, role = ?request.role, "dashboard link created");
     let visitor = Visitor {
-        name: format!("{}{BY_LINK}", peer.caller),
+        name: format!("{} (by link)", peer.caller),
         role: request.role,
         certificate: peer.caller.certificate,
+        account: peer.account.clone(),
     };
     let entropy = LinkSecrets {
         token: clock::random_bytes(),
@@ -261,15 +260,10 @@ fn is_valid(proxy: &Proxy, session: &Session) -> bool {
         && !has_lost_role(&cluster, &session.visitor)
 }
 
-/// Returns true if a user created the visitor's link, and could not create it any longer.
+/// Returns true if an account created the visitor's link, and could not create it any longer.
 fn has_lost_role(cluster: &Cluster, visitor: &Visitor) -> bool {
-    let creator = visitor
-        .name
-        .strip_suffix(BY_LINK)
-        .filter(|_| visitor.certificate.is_none());
-    let user = creator.and_then(|name| cluster.user(&name.parse().ok()?));
-    user.is_some_and(|user| {
-        user.team.is_some() || user.role.and_then(ClientRole::in_dashboard) < Some(visitor.role)
+    visitor.account.as_ref().is_some_and(|account| {
+        cluster_wide_role(cluster, account).and_then(ClientRole::in_dashboard) < Some(visitor.role)
     })
 }
 

@@ -8,6 +8,7 @@ use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
 use flotilla_model::files::Process;
 use flotilla_model::{Caller, ManagerId};
+use flotilla_planner::access::accounts::Account;
 use flotilla_transport::{Body, CollectError, collect_limited, empty, full};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Request};
@@ -32,6 +33,8 @@ pub(crate) struct Peer {
     pub(crate) scope: Scope,
     /// The client's process, if it is on this machine.
     pub(crate) process: Option<Process>,
+    /// The client's account on this machine, unless that is always an admin.
+    pub(crate) account: Option<String>,
 }
 
 impl Peer {
@@ -44,7 +47,14 @@ impl Peer {
             lookups: LookupHistory::default(),
             scope: Scope::Cluster,
             process: None,
+            account: None,
         }
+    }
+
+    /// Records the account of a client on this machine.
+    pub(crate) fn with_account(self, account: &Account) -> Self {
+        let account = (*account != Account::Privileged).then(|| account.name());
+        Self { account, ..self }
     }
 
     /// Creates the peer for another manager.

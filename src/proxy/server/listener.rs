@@ -270,6 +270,7 @@ impl Client {
             }
             Self::Unix(stream, peer) => {
                 let account = accounts::of_uid(stream.peer_cred().map(|it| it.uid())).await;
+                let peer = peer.with_account(&account);
                 let Some((connection, caller)) = sign_in(&proxy, stream, account, false).await
                 else {
                     return;
@@ -282,6 +283,7 @@ impl Client {
                     && are_restricted(&proxy.manager.cluster()) =>
             {
                 let account = accounts::of_loopback(&stream).await;
+                let peer = peer.with_account(&account);
                 let Some((connection, caller)) = sign_in(&proxy, stream, account, false).await
                 else {
                     return;
