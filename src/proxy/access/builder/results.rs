@@ -177,8 +177,9 @@ impl Watch {
         tags(&self.builder).await.map_err(|mut error| {
             error.message += &format!(
                 ". The last build may have replaced this image: wait for the builder, or have an admin withdraw it with \
-                 `flotilla team update {} --allow-rm`",
-                team.name
+                 `flotilla team update {} --allow-rm builder:{}`",
+                team.name,
+                team.builder().map_or_else(|| "ENGINE".to_owned(), ToString::to_string)
             );
             self.outage = Some((error.clone(), clock::deadline(OUTAGE_PAUSE)));
             error
