@@ -7,6 +7,7 @@
 //! **Invariant**: an object is recorded before it is created.
 
 use std::cell::RefCell;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ use crate::report::Finding;
 
 /// Timeout for one step on a host.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
+/// How often a removal is repeated after its connection broke, and the delay before each time.
+const REMOVAL_RETRIES: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The container in the host's network.
 pub(crate) const HOST: &str = "host";
 const BRIDGE: &str = "bridge";
@@ -149,21 +153,39 @@ impl Probe {
         objects.reverse();
         objects.sort_by_key(|(kind, _)| *kind);
         for (done, (kind, name)) in objects.iter().enumerate() {
-            let removal = match kind {
-                Kind::Container => self.host.remove_container(name, Removal::Force),
-                Kind::Network => self.host.remove_network(name),
-                Kind::Volume => self.host.remove_volume(name),
-                Kind::Image => self.host.remove_image(name),
-            };
-            if let Err(error) = self.host.within(TIMEOUT, removal).await
-                && !error.is_not_found()
-            {
+            if let Err(error) = self.remove_object(*kind, name).await {
                 let commands: Vec<_> = objects[done..].iter().map(removal_command).collect();
                 let fix = format!("on this host: `{}`", commands.join("; "));
                 return Err(Finding::new("cleanup", error.to_string()).failure(fix));
             }
         }
         Ok(())
+    }
+
+    /// Removes one object, also if a connection breaks meanwhile.
+    async fn remove_object(&self, kind: Kind, name: &str) -> Result<(), Error> {
+        let mut retries = 0;
+        loop {
+            let removal = match kind {
+                Kind::Container => self.host.remove_container(&name, Removal::Force),
+                Kind::Network => self.host.remove_network(&name),
+                Kind::Volume => self.host.remove_volume(&name),
+                Kind::Image => self.host.remove_image(&name),
+            };
+            let error = match self.host.within(TIMEOUT, removal).await {
+                Err(error) if !error.is_not_found() => error,
+                _ => return Ok(()),
+            };
+            let is_broken = matches!(&error, Error::Unreachable { source, .. } if source.kind() != ErrorKind::TimedOut);
+            // The engine may still be working on the request whose response was lost.
+            let is_in_progress = retries > 0
+                && matches!(&error, Error::Refused { status, .. } if status.as_u16() == 409);
+            if retries == REMOVAL_RETRIES || !(is_broken || is_in_progress) {
+                return Err(error);
+            }
+            retries += 1;
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
     async fn start(&self, name: &str, mut body: Value) -> Result<(), Error> {

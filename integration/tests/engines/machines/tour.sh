@@ -289,6 +289,7 @@ finish() {
     # shellcheck disable=SC2181
     if [[ $? != 0 ]]; then
         one 'journalctl -n 40 --no-pager -u flotilla; docker ps -a' >&2 || true
+        two 'journalctl -n 40 --no-pager -t kernel -t sshd -t sshd-session' >&2 || true
         docker service ls -q | xargs -r docker service ps --no-trunc >&2 || true
     fi
     [[ -z ${connect:-} ]] || kill "$connect"

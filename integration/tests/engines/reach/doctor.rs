@@ -104,6 +104,22 @@ pub(crate) fn interrupted(lab: &Lab) -> Result<()> {
     ends(lab)
 }
 
+pub(crate) fn broken_connection(lab: &Lab) -> Result<()> {
+    let (host, before) = (lab.host(SSH), objects(lab)?);
+    let kills = host
+        .client()
+        .on_terminal(&["events", "--filter", "event=kill"])?;
+    let terminal = host
+        .client()
+        .start_on_terminal(doctor(lab)?.args(engines(lab)))?;
+    // Only the cleanup kills containers.
+    kills.expect("flotilla-doctor", 3 * WAIT_TIMEOUT)?;
+    lab.ssh()?.kill_logins()?;
+    terminal.finish(3 * WAIT_TIMEOUT)?.ok()?;
+    ensure!(objects(lab)? == before, "objects remain on the hosts");
+    ends(lab)
+}
+
 fn doctor(lab: &Lab) -> Result<Command> {
     let path = format!("{}:{}", lab.ssh()?.path().display(), std::env::var("PATH")?);
     let mut command = Command::new(flotilla::binary()?);

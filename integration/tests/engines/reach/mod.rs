@@ -77,6 +77,10 @@ fn cases() -> Vec<Case> {
         case("doctor_passes_healthy_hosts", doctor::healthy_hosts),
         case("doctor_finds_faults_and_fixes", doctor::faulty_hosts),
         case("doctor_cleans_up_after_ctrl_c", doctor::interrupted),
+        case(
+            "doctor_cleans_up_over_a_broken_connection",
+            doctor::broken_connection,
+        ),
         case("a_missing_ssh_binary_is_reported", no_ssh),
         case("a_certificate_name_mismatch_is_reported", another_name),
         case("renewed_tls_files_apply_immediately", renewed_files),
