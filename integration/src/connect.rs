@@ -9,6 +9,7 @@ use tempfile::NamedTempFile;
 use crate::client::{Docker, Output, TIMEOUT};
 use crate::cluster::words;
 use crate::companion::Companion;
+use crate::lab::Lab;
 use crate::{flotilla, wait};
 
 /// A running `flotilla connect`. Dropping it kills the process.
@@ -26,6 +27,19 @@ impl Connect {
     pub fn start(docker: &Docker, arguments: &[&str]) -> Result<Self> {
         let mut command = Command::new(flotilla::binary()?);
         docker.point(&mut command)?;
+        Self::launch(command, docker, arguments)
+    }
+
+    /// Like [`Self::start`], for a manager that is reached with the lab's ssh client.
+    pub fn over_ssh(docker: &Docker, lab: &Lab) -> Result<Self> {
+        let mut command = Command::new(flotilla::binary()?);
+        docker.point(&mut command)?;
+        let path = format!("{}:{}", lab.ssh()?.path().display(), std::env::var("PATH")?);
+        command.env("PATH", path);
+        Self::launch(command, docker, &[])
+    }
+
+    fn launch(mut command: Command, docker: &Docker, arguments: &[&str]) -> Result<Self> {
         // A companion inherits variables that are only removed.
         command
             .env("FLOTILLA_HOST", "")

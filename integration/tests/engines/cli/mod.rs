@@ -81,7 +81,7 @@ pub(crate) fn suite() -> Suite {
 }
 
 /// Fails unless the text contains `wanted`.
-fn contains(text: &str, expected: &str) -> Result<()> {
+pub(crate) fn contains(text: &str, expected: &str) -> Result<()> {
     ensure!(text.contains(expected), "{text:?} lacks {expected:?}");
     Ok(())
 }

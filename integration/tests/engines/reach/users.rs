@@ -2,12 +2,14 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::client::{Docker, Output};
+use integration::connect::Connect;
 use integration::lab::{Host, Lab};
 use integration::{flotilla, wait};
 
 use super::{PLAIN, SSH, WAIT_TIMEOUT};
+use crate::cli::contains;
 
 /// The program and its files, as the host sees them.
 const PROGRAM: &str = "/run/lab/host/flotilla";
@@ -26,9 +28,9 @@ impl<'a> Manager<'a> {
             "mkdir -p -m 755 {DIRECTORY}; cd {DIRECTORY}
              timeout 600 setpriv --regid {GUEST} --clear-groups {PROGRAM} serve --data data \
              --listen unix://{DIRECTORY}/f.sock --listen tcp://127.0.0.1:12375 \
-             --engine unix:///var/run/docker.sock --engine {} </dev/null >log 2>&1 &
+             --dashboard {}:18443 --engine unix:///var/run/docker.sock --engine {} </dev/null >log 2>&1 &
              echo $! >pid",
-            other.tcp()
+host.address(), other.tcp()
         ))?;
         wait::until_true("both nodes", WAIT_TIMEOUT, || {
             Ok(manager.ok("node ls")?.matches("Ready").count() == 2)
@@ -74,11 +76,37 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
     // An account without an entry is an admin.
     run("docker create --name of-admin --privileged busybox")?.ok()?;
     run(&on_host(&node_socket, "ps"))?.ok()?;
+    let files = tempfile::tempdir()?;
+    let curl = format!(
+        "{0} -sSk --noproxy '*' -b {1}/cookies -c {1}/cookies",
+        integration::install::curl()?.display(),
+        files.path().display()
+    );
+    let link = run(&format!(
+        "{} dashboard --link",
+        flotilla::binary()?.display()
+    ))?
+    .ok()?;
+    let link = link
+        .split_whitespace()
+        .find(|word| word.starts_with("https://"));
+    let link = link.context("no link")?;
+    let cookie = run(&format!("{curl} -X POST -o /dev/null -D - '{link}'"))?.ok()?;
+    let path = cookie
+        .split("; ")
+        .find_map(|part| part.strip_prefix("Path="));
+    let page = format!(
+        "{curl} https://{}:18443{}containers",
+        host.address(),
+        path.context("no session")?
+    );
+    contains(&run(&page)?.ok()?, "of-admin")?;
 
     manager.ok("team create shop --allow image:busybox --default-memory 32m")?;
     manager.ok("user add guest --role deployer --team shop")?;
     run("docker run -d --name web --stop-timeout 0 busybox sleep 600; docker exec web true")?
         .ok()?;
+    contains(&run(&page)?.ok()?, "You are not signed in")?;
     let names = "ps -a --format {{.Names}}";
     for line in [
         format!("docker {names}"),
@@ -109,6 +137,20 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
     )?;
     let for_containers = format!("unix://{DIRECTORY}/f-containers/docker.sock");
     fails(&on_host(&for_containers, "ps"), "permission denied")?;
+
+    // `flotilla connect` signs in as the same user.
+    let connect = Connect::over_ssh(&docker, lab)?;
+    let motto = files.path().join("motto");
+    std::fs::write(&motto, "from the laptop")?;
+    let read = format!(
+        "run --rm -v {}:/motto:ro busybox cat /motto",
+        motto.display()
+    );
+    contains(&connect.run_with(&read, b"")?.ok()?, "from the laptop")?;
+    let refused = connect.run_with("run --privileged busybox", b"")?;
+    contains(&refused.error_text()?, "not allowed for team shop")?;
+    drop(connect);
+
     let log = manager.ok("audit --user guest")?;
     ensure!(
         log.contains("deployer (shop)") && log.contains("container.create"),
