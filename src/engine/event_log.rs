@@ -3,13 +3,13 @@
 //! Each subscriber keeps its own position, so a slow one does not affect the others. One that falls too far behind
 //! misses the evicted events.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_compat::system::event::Origin;
 use bytes::Bytes;
-use flotilla_model::TeamName;
 use flotilla_model::inventory::NodeInfo;
+use flotilla_model::{ContainerId, TeamName};
 use raft_store::watch;
 
 /// Events kept, in memory only.
@@ -26,7 +26,7 @@ pub struct LoggedEvent {
     pub host: Option<Arc<NodeInfo>>,
     /// The line for clients, with the node's attributes and a line feed.
     pub line: Bytes,
-    /// The team of the event's container. It comes from a label, because an event outlives its container's record.
+    /// The team for which the event's container was created, from its label. See [`EventLog::last_owner`].
     pub team: Option<TeamName>,
 }
 
@@ -51,6 +51,10 @@ struct Buffer {
     first: u64,
     events: VecDeque<Arc<LoggedEvent>>,
     overlays: BTreeSet<String>,
+    /// The teams that removed containers had at their end.
+    last_owners: BTreeMap<ContainerId, Option<TeamName>>,
+    /// The keys of `last_owners`, oldest first.
+    removed: VecDeque<ContainerId>,
 }
 
 impl Default for EventLog {
@@ -96,6 +100,30 @@ impl EventLog {
     /// Returns true if this is the name of an overlay network.
     pub fn is_overlay(&self, name: &str) -> bool {
         self.lock().overlays.contains(name)
+    }
+
+    /// Records the owner of a container whose record has been removed. It may differ from the one in its label.
+    pub fn set_last_owner(&self, container: ContainerId, team: Option<TeamName>) {
+        let mut buffer = self.lock();
+        if buffer.last_owners.insert(container, team).is_none() {
+            buffer.removed.push_back(container);
+        }
+        // Each removal has an event, so no event of an older container is left.
+        if buffer.removed.len() > CAPACITY
+            && let Some(oldest) = buffer.removed.pop_front()
+        {
+            buffer.last_owners.remove(&oldest);
+        }
+    }
+
+    /// Returns the team of an event's container, once the state has no record of it.
+    pub fn last_owner(&self, container: ContainerId, event: &LoggedEvent) -> Option<TeamName> {
+        let buffer = self.lock();
+        buffer
+            .last_owners
+            .get(&container)
+            .unwrap_or(&event.team)
+            .clone()
     }
 
     fn add(&self, at_nanos: i64, host: Option<Arc<NodeInfo>>, line: Bytes, team: Option<TeamName>) {

@@ -391,8 +391,7 @@ fn events_follow_the_state_and_then_the_label() {
             json!({"Type": kind, "Actor": {"ID": actor, "Attributes": attributes}}).to_string();
         let event = Event::parse(line.as_bytes()).unwrap();
         let (label, at_nanos) = (owner(label), second * 1_000_000_000);
-        let is_own =
-            visibility::is_own_event(&states, &shop().name, &event, label.as_ref(), at_nanos);
+        let is_own = visibility::is_own_event(&states, &shop().name, &event, |_| label, at_nanos);
         assert_eq!(is_own, expected, "{line} at {second}");
     }
 }

@@ -55,13 +55,13 @@ pub fn limit(view: &View<'_>, team: &Team, operation: Operation, response: &mut 
 /// Returns true if an event is about one of the team's objects. One with a container, such as a connect or a mount,
 /// belongs to that container's team.
 ///
-/// The first of `states` that has the object decides. `label` is the team in the container's label, which counts once
-/// none has it. `at_nanos` is the event's time by the manager's clock.
+/// The first of `states` that has the object decides. `last_owner` returns the team of a container that none
+/// of them has. `at_nanos` is the event's time by the manager's clock.
 pub fn is_own_event(
     states: &[Arc<Cluster>],
     team: &TeamName,
     event: &Event<'_>,
-    label: Option<&TeamName>,
+    last_owner: impl FnOnce(ContainerId) -> Option<TeamName>,
     at_nanos: i64,
 ) -> bool {
     let container = match &*event.kind {
@@ -75,14 +75,18 @@ pub fn is_own_event(
             .filter_map(|cluster| owner_of_actor(cluster, event, at_nanos));
         return owners.next().flatten() == Some(team);
     };
-    let id: Option<ContainerId> = container.parse().ok();
+    let Ok(id) = container.parse() else {
+        return false;
+    };
     let placement = states.iter().find_map(|cluster| {
-        let id = id?;
         cluster
             .placement_of(id)
             .or_else(|| cluster.replacement_of(id))
     });
-    placement.map_or(label, |placement| placement.team.as_ref()) == Some(team)
+    match placement {
+        Some(placement) => placement.team.as_ref() == Some(team),
+        None => last_owner(id).as_ref() == Some(team),
+    }
 }
 
 /// Returns the owner of an event's service, secret, config, network or volume, or `None` if the state lacks the object.

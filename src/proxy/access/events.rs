@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use api_compat::system::event::Event;
 use flotilla_control::Manager;
-use flotilla_engine::LoggedEvent;
+use flotilla_engine::{EventLog, Fleet, LoggedEvent};
 use flotilla_model::{Caller, ClientRole};
 use flotilla_planner::access::visibility::is_own_event;
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, changes};
+
+use crate::Proxy;
 
 /// The rights of one stream.
 pub(crate) struct Audience {
     manager: Arc<Manager>,
+    fleet: Arc<Fleet>,
     caller: Caller,
     /// The current state and the one before it, which has the objects whose removal is reported.
     states: [Arc<Cluster>; 2],
@@ -19,9 +22,11 @@ pub(crate) struct Audience {
 
 impl Audience {
     /// Returns `None` for a caller that receives all events.
-    pub(crate) fn of(manager: &Arc<Manager>, caller: &Caller) -> Option<Self> {
+    pub(crate) fn of(proxy: &Proxy, caller: &Caller) -> Option<Self> {
+        let manager = &proxy.manager;
         (caller.team.is_some() || caller.role == ClientRole::Discovery).then(|| Self {
             manager: Arc::clone(manager),
+            fleet: Arc::clone(&proxy.fleet),
             caller: caller.clone(),
             states: [manager.cluster(), manager.cluster()],
         })
@@ -47,8 +52,22 @@ impl Audience {
             &self.states,
             name,
             event,
-            entry.team.as_ref(),
+            |container| self.fleet.ring.last_owner(container, entry),
             entry.at_nanos,
         )
+    }
+}
+
+/// Keeps the owners of the containers that were removed between two states, because their events outlive them.
+pub(crate) fn record_last_owners(log: &EventLog, before: &Cluster, now: &Cluster) {
+    if before.teams().next().is_none() {
+        return;
+    }
+    for placement in changes::placements(now, before) {
+        if now.placement(placement.request).is_none() {
+            for container in placement.past.iter().chain(&placement.container) {
+                log.set_last_owner(*container, placement.team.clone());
+            }
+        }
     }
 }

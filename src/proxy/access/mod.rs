@@ -44,7 +44,7 @@ use crate::forward::reply::{self, Outcome, Reply};
 pub(crate) use action::{Action, fields_as_text};
 pub(crate) use containers::{check_hijack, container_reference, own_reference};
 pub(crate) use errors::error_for;
-pub(crate) use events::Audience;
+pub(crate) use events::{Audience, record_last_owners};
 
 /// Maximum size of a response from which something is hidden.
 const RESPONSE_MAX_BYTES: usize = 512 << 20;

@@ -84,7 +84,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let selection = Selection {
         filters,
         version: exchange.version,
-        audience: Audience::of(&proxy.manager, &exchange.peer.caller),
+        audience: Audience::of(proxy, &exchange.peer.caller),
     };
     let ring = Arc::clone(&proxy.fleet.ring);
     let (next, changes) = ring.follow();

@@ -30,6 +30,7 @@ pub fn publish_swarm_events(proxy: Arc<Proxy>) -> BoxFuture<'static, ()> {
                 let nanos = i64::try_from(event.at.as_nanosecond()).unwrap_or_default();
                 ring.push_cluster_event(nanos, event.line(nanos).into());
             }
+            crate::access::record_last_owners(ring, &before, &now);
             before = now;
         }
     })

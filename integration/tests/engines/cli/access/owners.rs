@@ -198,6 +198,18 @@ fn projects(lab: &Lab) -> Result<()> {
         &admin.ok("flotilla explain app-web-1")?,
         "It belongs to team shop.",
     )?;
+    for page in [
+        "container?name=app-web-1",
+        "project?name=app",
+        "volume?name=app_data",
+    ] {
+        admin.gets(
+            &format!("GET /flotilla/dashboard/{page}"),
+            "",
+            200,
+            "Team shop",
+        )?;
+    }
 
     admin.fails(
         "flotilla owner set blog volume/app_data",
@@ -210,7 +222,14 @@ fn projects(lab: &Lab) -> Result<()> {
     shop.prints("docker ps -aq; docker volume ls -q", "")?;
     admin.ok(&format!("{}; flotilla owner set blog project/app", up(2)))?;
     blog.prints("docker exec app-web-1 cat /data/file", "kept")?;
+    let received = blog.ok("docker ps -q")?;
     blog.ok(&up(3))?;
+    // The events of a removed container are its last owner's.
+    let events = |id: &str| {
+        format!("docker events --since 1h --until 0s -f container={id} --format '{{{{.Action}}}}'")
+    };
+    shop.prints(&events(&id), "")?;
+    contains(&blog.ok(&events(&received))?, "exec_start")?;
     blog.prints(
         "docker exec app-web-1 sh -c 'echo $VERSION; cat /data/file'",
         "3\nkept",
@@ -244,6 +263,12 @@ fn projects(lab: &Lab) -> Result<()> {
         "docker service create --name web {}; flotilla owner set shop service/web",
         server("web")
     ))?;
+    admin.gets(
+        "GET /flotilla/dashboard/service?name=web",
+        "",
+        200,
+        "Team shop",
+    )?;
     let label = "com.docker.stack.namespace=prod";
     admin.ok(&format!(
         "docker service create -d --name prod_db --replicas 0 --label {label} busybox"
