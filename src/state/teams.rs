@@ -86,6 +86,12 @@ impl Cluster {
         record.is_some_and(|record| record.images.contains_key(reference))
     }
 
+    /// Returns the image references that a registry has let the team read.
+    pub fn pulled_by(&self, team: &TeamName) -> impl Iterator<Item = &String> + use<'_> {
+        let record = self.teams.get(team);
+        record.into_iter().flat_map(|record| record.images.keys())
+    }
+
     /// Returns an error if the team's quota has less than `more` left.
     pub fn check_quota(&self, team: Option<&TeamName>, more: Resources) -> Result<(), Refusal> {
         let Some(name) = team else { return Ok(()) };

@@ -1,6 +1,7 @@
 //! The images that one engine last listed, found by ID, tag and digest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
 
 use api_compat::extensions::internal_objects::{is_placeholder_image, is_switch_image};
 use api_compat::extensions::labels;
@@ -78,7 +79,7 @@ pub struct Images {
     images: Vec<Image>,
     /// The number of listed images at the start of `images`. The others are known only by ID.
     listed: usize,
-    names: HashMap<String, usize>,
+    names: BTreeMap<String, usize>,
     /// The tags of the images of node programs, by ID. Only a full list removes one, because the images are not stored.
     switch_images: BTreeMap<String, String>,
 }
@@ -188,7 +189,7 @@ impl Images {
         }
         let listed = images.len();
         images.append(&mut hidden);
-        let mut names = HashMap::new();
+        let mut names = BTreeMap::new();
         for (at, image) in images.iter().enumerate() {
             for name in image.tags.iter().chain(&image.digests).chain([&image.id]) {
                 names.insert(name.clone(), at);
@@ -295,6 +296,20 @@ impl Images {
     /// Returns the image with exactly this name: `busybox:latest` or `busybox@sha256:…`.
     pub fn named(&self, name: &str) -> Option<&Image> {
         self.names.get(name).and_then(|&at| self.images.get(at))
+    }
+
+    /// Returns the tags, digests and IDs that start with `prefix`, each with its image.
+    pub fn with_prefix<'a>(&'a self, prefix: &str) -> impl Iterator<Item = (&'a str, &'a Image)> {
+        let from = (Bound::Included(prefix), Bound::Unbounded);
+        self.names
+            .range::<str, _>(from)
+            .take_while(move |(name, _)| name.starts_with(prefix))
+            .filter_map(|(name, &at)| Some((name.as_str(), self.images.get(at)?)))
+    }
+
+    /// Like [`Self::with_id`], but only for an image that the engine lists.
+    pub fn listed_with_id(&self, id: &str) -> Option<&Image> {
+        self.all().get(*self.names.get(id)?)
     }
 
     /// Returns the image with this full ID.

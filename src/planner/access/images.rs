@@ -69,8 +69,8 @@ pub fn resolve(view: &View<'_>, team: &Team, reference: &str) -> Option<String> 
         return Some(name);
     }
     let prefix = format!("sha256:{}", reference.trim_start_matches("sha256:"));
-    let all = nodes().flat_map(|node| node.images.all());
-    let usable = all.filter(|image| {
+    let matches = nodes().flat_map(|node| node.images.with_prefix(&prefix));
+    let usable = matches.map(|(_, image)| image).filter(|image| {
         image.id.starts_with(&prefix) && has_usable_name(view.cluster, team, image)
     });
     let ids: BTreeSet<_> = usable.map(|image| &image.id).collect();

@@ -46,6 +46,7 @@ mod schema;
 pub mod service;
 mod shapes;
 pub mod subject;
+pub mod team_images;
 pub mod teams;
 #[cfg(test)]
 mod tests;

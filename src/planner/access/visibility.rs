@@ -12,6 +12,7 @@ use flotilla_state::Cluster;
 use serde_json::{Value, json};
 
 use super::schema::{int, text};
+use super::team_images::TeamImages;
 use super::{images, ownership};
 use crate::view::View;
 
@@ -171,7 +172,7 @@ fn count_own_containers(view: &View<'_>, team: &Team, list: &mut Value) {
     if used.is_empty() {
         return;
     }
-    let ids = view.image_ids();
+    let ids = TeamImages::find(view, team).map_or_else(|| view.image_ids(), |own| own.alternates);
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for container in ownership::containers_of(view, &team.name) {
         if let Some((_, id)) = container.image() {

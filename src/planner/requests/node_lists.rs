@@ -53,6 +53,18 @@ impl NodeLists {
             .filter_map(|(node, item)| Some((node, Json::parse(item.get().as_bytes()).ok()?)))
     }
 
+    /// Returns the nodes whose lists are not empty.
+    pub fn nodes_with_items(&self) -> Vec<NodeId> {
+        let lists = self.nodes.iter().zip(&self.lists);
+        let filled = lists.filter(|(_, list)| !list.is_empty());
+        filled.map(|(node, _)| node.info.id).collect()
+    }
+
+    /// Returns the nodes' IDs, in order.
+    pub fn node_ids(&self) -> Vec<NodeId> {
+        self.nodes.iter().map(|node| node.info.id).collect()
+    }
+
     /// Returns the nodes' names, in order.
     pub fn names(&self) -> Vec<&str> {
         let nodes = self.nodes.iter();

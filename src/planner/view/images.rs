@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
-use flotilla_model::inventory::{Container, Images, Liveness, Node, tag_name};
+use flotilla_model::inventory::{self, Container, Images, Liveness, Node, tag_name};
 use flotilla_model::{NodeId, Realm, Tag};
 use flotilla_state::{ImageIds, ImageObservation, resolve_image};
 use jiff::SignedDuration;
@@ -270,12 +270,21 @@ fn mounting_image(
 }
 
 fn image_ids_on(view: &View<'_>, nodes: &[&Arc<Node>]) -> ImageIds {
+    image_ids_among(nodes, view.cluster.tags(), |images| images.all().iter())
+}
+
+/// Returns the alternate IDs that follow from these tags, and from the images that `select` takes from each node.
+pub(crate) fn image_ids_among<'a, I: Iterator<Item = &'a inventory::Image>>(
+    nodes: &[&'a Arc<Node>],
+    tags: impl Iterator<Item = &'a Arc<Tag>>,
+    select: impl Fn(&'a Images) -> I,
+) -> ImageIds {
     let (containerd, own) = nodes
         .iter()
         .copied()
         .partition::<Vec<&Arc<Node>>, _>(|node| node.facts.images_in_containerd);
     let own = own.iter().filter(|_| !containerd.is_empty());
-    let pulled = own.flat_map(|node| node.images.all()).flat_map(|image| {
+    let pulled = own.flat_map(|node| select(&node.images)).flat_map(|image| {
         let digests = image.digests.iter();
         let digests = digests.filter_map(|digest| Some(digest.split_once('@')?.1));
         digests.map(|digest| (digest, &*image.id))
@@ -284,7 +293,7 @@ fn image_ids_on(view: &View<'_>, nodes: &[&Arc<Node>]) -> ImageIds {
         let mut all = containerd.iter();
         all.any(|node| node.images.with_id(digest).is_some())
     };
-    let tags = view.cluster.tags().map(Arc::as_ref);
+    let tags = tags.map(Arc::as_ref);
     ImageIds::new(tags, pulled.filter(|(digest, _)| is_id(digest)))
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flotilla_engine::EngineCall;
+use flotilla_model::NodeId;
 use flotilla_planner::requests::node_lists::{List, NodeLists};
 
 use crate::Proxy;
@@ -11,15 +12,15 @@ use crate::forward::fan_out::{self, Part};
 /// Timeout for an engine's list.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Refreshes the lists. A node that times out keeps its cached list.
+/// Refreshes the lists of these nodes. A node that times out keeps its cached list.
 pub(crate) async fn fetch(
     proxy: &Proxy,
     mut lists: NodeLists,
+    nodes: &[NodeId],
     call: EngineCall,
     read: fn(&[u8]) -> serde_json::Result<List>,
 ) -> NodeLists {
-    let nodes: Vec<_> = lists.nodes.iter().map(|node| node.info.id).collect();
-    let parts = fan_out::send(proxy.fleet.hosts_of(&nodes), &call, TIMEOUT).await;
+    let parts = fan_out::send(proxy.fleet.hosts_of(nodes), &call, TIMEOUT).await;
     for Part { host, response } in parts.0 {
         if let Ok(reply) = response
             && reply.status.is_success()

@@ -1,11 +1,12 @@
 //! Finds the team of a container, and the containers of a team.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Ambiguous, Container};
-use flotilla_model::{ContainerId, Placement, Realm, TeamName};
+use flotilla_model::{ContainerId, NodeId, Placement, Realm, TeamName};
 use flotilla_state::Cluster;
 
 use crate::requests::containers::lookup::resolve;
@@ -48,6 +49,18 @@ pub fn containers_of(view: &View<'_>, team: &TeamName) -> Vec<Arc<Container>> {
     all.sort_by_key(|container| (Reverse(container.created_nanos), container.id));
     all.dedup_by_key(|container| container.id);
     all
+}
+
+/// Returns the nodes that have one of the team's containers, listed or not.
+pub fn container_nodes(view: &View<'_>, team: &TeamName) -> BTreeSet<NodeId> {
+    let placed = view
+        .cluster
+        .placements_of(team)
+        .map(|placement| placement.node);
+    let listed = containers_of(view, team).into_iter();
+    placed
+        .chain(listed.map(|container| container.host.id))
+        .collect()
 }
 
 /// Resolves a name, an ID or an ID prefix among the team's containers, listed or not. Returns a reference that names

@@ -18,7 +18,8 @@ use flotilla_model::{PublishedPort, Realm, Service, ServiceFile, Team, TeamName}
 use flotilla_state::{Cluster, Object, Refusal};
 
 pub use self::containers::{
-    container, containers_of, listed_container, no_such_container, team_of, team_of_id,
+    container, container_nodes, containers_of, listed_container, no_such_container, team_of,
+    team_of_id,
 };
 pub use self::networks::{joinable_networks, may_join, network, network_lists};
 pub(super) use self::volumes::{anonymous_volumes, owns_recorded_volume, unrecorded_holders};

@@ -9,14 +9,18 @@ use api_compat::go::timestamp;
 use api_compat::networks::create::Create;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
-use flotilla_model::Network;
 use flotilla_model::inventory::NodeInfo;
+use flotilla_model::{Network, TeamName};
 use flotilla_state::service_networks;
 
 use crate::view::{View, networks};
 
-/// Returns the cluster's networks that pass the filters and that nothing uses.
-pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {
+/// Returns the networks of the cluster, or of a team, that pass the filters and that nothing uses.
+pub fn unused(
+    view: &View<'_>,
+    team: Option<&TeamName>,
+    wanted: &Filters,
+) -> Result<Vec<Arc<Network>>, ApiError> {
     let until = wanted.get("until").next();
     let until = until.map(|until| timestamp::parse(until, view.now));
     let until = until.transpose()?.flatten();
@@ -30,8 +34,11 @@ pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, Ap
             && service_networks::service_using_network(view.cluster, network.id).is_none()
             && !networks::is_network_in_use(view, network.id)
     };
-    let networks = view.cluster.networks().filter(is_wanted);
-    Ok(networks.cloned().collect())
+    let networks: Vec<_> = match team {
+        Some(team) => view.cluster.networks_of(team).collect(),
+        None => view.cluster.networks().collect(),
+    };
+    Ok(networks.into_iter().filter(is_wanted).cloned().collect())
 }
 
 /// Returns true if the network is on a node that the filters select, or on none and the filters select no node.
@@ -87,7 +94,7 @@ mod tests {
         world.reserves(1, "web", &[3], &[]);
         let check = |filters: &str, expected: &str| {
             let wanted = Filters::parse(filters).expect("filters");
-            let found = world.view(|view| unused(view, &wanted));
+            let found = world.view(|view| unused(view, None, &wanted));
             let names = found.map(|found| {
                 let names: Vec<_> = found.iter().map(|network| network.name.clone()).collect();
                 names.join(" ")

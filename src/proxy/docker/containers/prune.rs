@@ -16,6 +16,7 @@ use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, NodeId};
+use flotilla_planner::access::ownership::container_nodes;
 use flotilla_planner::requests::containers::prune_rules::{Stopped, needs_manual_prune};
 use flotilla_runtime::clock;
 use flotilla_state::Object;
@@ -68,7 +69,15 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let may_prune_check =
         sparing.is_none() && cluster.policy().monitoring.disk_check_interval.is_some();
     let for_engines = sparing.as_ref().unwrap_or(&wanted);
-    let (hosts, call) = prunes::prepare(proxy, path, &query, for_engines, exchange.version);
+    let (mut hosts, call) = prunes::prepare(proxy, path, &query, for_engines, exchange.version);
+    if let Some(team) = &caller.team {
+        let nodes = proxy.manager.view(|view| container_nodes(view, team));
+        hosts.retain(|host| nodes.contains(&host.info.id));
+        if hosts.is_empty() {
+            parse_until(&wanted)?;
+            return ok_json(&Pruned::default());
+        }
+    }
     let switches = switches_on(proxy, &hosts);
     // A switch that is being replaced may exist on its engine, not yet started, before the inventory has it.
     let replacing = nodes_without_their_switch(proxy);
@@ -82,9 +91,10 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
             || needs_manual_prune(&cluster, host.info.id)
             || has_stopped_switch(host.info.id)
     });
-    let until = match wanted.get("until").next().filter(|_| !manual.is_empty()) {
-        Some(until) => timestamp::parse(until, clock::now())?,
-        None => None,
+    let until = if manual.is_empty() {
+        None
+    } else {
+        parse_until(&wanted)?
     };
     let one_by_one = manual
         .into_iter()
@@ -108,6 +118,13 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut reply = ok_json(&total)?;
     missing.report(&proxy.fleet.ring, "container prune", &mut reply);
     Ok(reply)
+}
+
+fn parse_until(wanted: &Filters) -> Result<Option<Timestamp>, ApiError> {
+    match wanted.get("until").next() {
+        Some(until) => timestamp::parse(until, clock::now()),
+        None => Ok(None),
+    }
 }
 
 /// Returns true if a listed container has the label of disk checks, which it can inherit from an image.

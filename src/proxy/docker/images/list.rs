@@ -9,8 +9,8 @@ use api_compat::images::list::{self as image_list, BuildTime, ImageQuery, Resolv
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
-use flotilla_model::Grant;
 use flotilla_planner::access::images::may_use_name;
+use flotilla_planner::access::team_images::TeamImages;
 use flotilla_runtime::clock;
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -56,7 +56,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         built(proxy, wanted.before()).await?,
         built(proxy, wanted.since()).await?,
     );
-    let hosts: Vec<_> = proxy
+    let mut hosts: Vec<_> = proxy
         .fleet
         .by_name()
         .into_iter()
@@ -67,6 +67,13 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         if let Err(error) = host.ready() {
             missing.note(host, &error);
         }
+    }
+    let team = access::team_of(proxy, &exchange.peer.caller)?;
+    let own = team
+        .as_ref()
+        .and_then(|team| proxy.manager.view(|view| TeamImages::find(view, team)));
+    if let Some(own) = &own {
+        hosts.retain(|host| own.among(&host.images()).next().is_some());
     }
     let listed = if wanted.asks_for_more() {
         let call = EngineCall::get(unfiltered(&query)).at(exchange.version);
@@ -83,16 +90,22 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .map(|(host, listed)| Source {
             node: host.info.name.as_str(),
             healthy: host.is_up(),
-            images: listed.items(),
+            images: listed.items(own.as_ref()),
         })
         .collect();
-    let (cluster, ids) = proxy
-        .manager
-        .view(|view| (Arc::clone(view.cluster), view.image_ids()));
-    let mut rows = image_list::merge(&sources, &known(&cluster, &ids));
-    if let Some(team) = access::team_of(proxy, &exchange.peer.caller)?
-        && !team.has(&Grant::Builds)
-    {
+    let (cluster, ids) = proxy.manager.view(|view| {
+        let ids = own.as_ref().map(|own| own.alternates.clone());
+        (
+            Arc::clone(view.cluster),
+            ids.unwrap_or_else(|| view.image_ids()),
+        )
+    });
+    let index = match &own {
+        Some(own) => known(own.tags.iter(), &ids),
+        None => known(cluster.tags(), &ids),
+    };
+    let mut rows = image_list::merge(&sources, &index);
+    if let Some(team) = team.filter(|_| own.is_some()) {
         rows.retain(|row| row.names().any(|name| may_use_name(&cluster, &team, name)));
     }
     fetch_exact_times(&hosts, &mut rows, &resolved).await;

@@ -13,9 +13,11 @@ use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineReply;
+use flotilla_model::Tag;
 use flotilla_model::inventory::Images;
+use flotilla_planner::access::team_images::TeamImages;
 use flotilla_planner::view::View;
-use flotilla_state::{Cluster, ImageIds};
+use flotilla_state::ImageIds;
 
 use crate::forward::with_query;
 
@@ -26,18 +28,24 @@ pub(super) enum Listed {
 }
 
 impl Listed {
-    /// Returns the items of the list.
-    pub(super) fn items(&self) -> Vec<Json<'_>> {
+    /// Returns the items of the list, or only those of a team.
+    pub(super) fn items(&self, only: Option<&TeamImages>) -> Vec<Json<'_>> {
         match self {
             Self::Cached(images) => {
-                let all = images.all().iter();
-                all.filter_map(|image| Json::parse(image.raw.get().as_bytes()).ok())
+                let selected: Vec<_> = match only {
+                    Some(own) => own.among(images).collect(),
+                    None => images.all().iter().collect(),
+                };
+                selected
+                    .into_iter()
+                    .filter_map(|image| Json::parse(image.raw.get().as_bytes()).ok())
                     .collect()
             }
             Self::Fresh(reply) => {
                 let list = Json::parse(&reply.body).into_iter();
                 list.flat_map(|list| list.elements())
                     .filter(|image| !is_switch_image(*image) && !is_placeholder_image(*image))
+                    .filter(|image| only.is_none_or(|own| own.ids.contains(&*image.text_of("Id"))))
                     .collect()
             }
         }
@@ -53,9 +61,11 @@ pub(super) fn unfiltered(query: &Query) -> String {
     with_query(Operation::ImageList.target(&[]), &query.encode())
 }
 
-/// Returns the cluster's tags and the IDs that denote the same image.
-pub(super) fn known<'a>(cluster: &'a Cluster, ids: &'a ImageIds) -> TagIndex<'a> {
-    let tags = cluster.tags();
+/// Indexes these tags, and the IDs that denote the same image.
+pub(super) fn known<'a>(
+    tags: impl Iterator<Item = &'a Arc<Tag>>,
+    ids: &'a ImageIds,
+) -> TagIndex<'a> {
     TagIndex {
         tags: tags
             .map(|tag| (&*tag.name, ids.shown(&tag.image)))
@@ -127,11 +137,11 @@ mod tests {
             let sources = nodes.iter().zip(&before).map(|(node, listed)| Source {
                 node: node.info.name.as_str(),
                 healthy: node.is_up(),
-                images: listed.items(),
+                images: listed.items(None),
             });
             let ids = view.image_ids();
             let sources: Vec<_> = sources.collect();
-            let rows = merge(&sources, &known(view.cluster, &ids));
+            let rows = merge(&sources, &known(view.cluster.tags(), &ids));
             let rows = chosen(view, &ids, rows, &wanted, &resolved);
             render(&rows, version).expect("renders")
         });

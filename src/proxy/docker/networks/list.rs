@@ -35,10 +35,13 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Some(team) => network_lists(view, team),
         None => gather(view),
     })];
+    // The cluster knows which of its own networks are in use, and a team sees no others except the builtin ones.
+    let needs_usage = wanted.asks_for_use() && team.is_none();
     // Below API version 1.28, lists name the containers in each network.
-    if wanted.asks_for_use() || exchange.version < ApiVersion::new(1, 28) {
+    if needs_usage || exchange.version < ApiVersion::new(1, 28) {
         let read = |body: &[u8]| serde_json::from_slice(body).map(Arc::new);
-        let fresh = list_refresh::fetch(proxy, lists[0].clone(), call, read).await;
+        let nodes = lists[0].node_ids();
+        let fresh = list_refresh::fetch(proxy, lists[0].clone(), &nodes, call, read).await;
         lists.insert(0, fresh);
     }
     let body = proxy

@@ -74,8 +74,8 @@ async fn prune_managed(
 ) -> Result<Vec<String>, ApiError> {
     let mut pruned = Vec::new();
     let manager = &proxy.manager;
-    let unused = manager.view(|view| prune_rules::unused(view, wanted))?;
-    for network in unused.iter().filter(|it| caller.sees(it.team.as_ref())) {
+    let unused = manager.view(|view| prune_rules::unused(view, caller.team.as_ref(), wanted))?;
+    for network in unused {
         // The removal fails if a container or a service has joined meanwhile.
         let removed = manager.networks.remove_network(network.id, caller).await;
         pruned.extend(removed.is_ok().then(|| network.name.clone()));

@@ -38,6 +38,10 @@ pub(super) fn list(
     };
     let mut all = networks(view.settings.cluster, first, &managed);
     retain_wanted(view, wanted, first, &mut all);
+    if team.is_some() && wanted.dangling() == Some(true) {
+        // A builtin network is never dangling.
+        all.retain(|network| network.of_cluster);
+    }
     let mut body = vec![b'['];
     for (network, display_name) in network_list::rows(&all, &first.names()) {
         if wanted.matches(&network, &display_name) {

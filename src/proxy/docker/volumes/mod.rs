@@ -119,7 +119,9 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let fresh = match wanted.dangling() {
         Some(_) => {
             let read = |body: &[u8]| Volumes::read(body).map(|volumes| volumes.items);
-            Some(list_refresh::fetch(proxy, cached.clone(), call, read).await)
+            // Only cached volumes are shown, so the other nodes have nothing to add.
+            let nodes = cached.nodes_with_items();
+            Some(list_refresh::fetch(proxy, cached.clone(), &nodes, call, read).await)
         }
         None => None,
     };

@@ -3,7 +3,9 @@
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::connect::Connect;
+use integration::counter::{Counter, WITHOUT_SAMPLING};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::registry::{PASSWORD, Registry, USER};
@@ -20,6 +22,7 @@ pub(super) fn cases() -> Vec<Case> {
             "a_deployer_uses_testcontainers_without_its_reaper",
             testcontainers,
         ),
+        case("a_teams_lists_and_prunes_skip_other_nodes", other_nodes),
         case("a_quota_holds_under_sixteen_clients", quota),
         case(
             "a_teams_private_image_is_not_available_from_the_cache",
@@ -358,4 +361,37 @@ fn images(lab: &Lab) -> Result<()> {
         &format!("docker pull -q {image} >/dev/null; docker run --rm {image} sh -c 'echo $V'"),
         "new",
     )
+}
+
+fn other_nodes(lab: &Lab) -> Result<()> {
+    let own = lab.host(0);
+    own.docker(&["create", "--name=base", "busybox"])?;
+    own.docker(&["commit", "base", "shop/app"])?;
+    let other = Counter::before(&lab.host(1).tcp())?;
+    let listen = format!("--listen=tcp://{}:0", lab.gateway());
+    let options = [WITHOUT_SAMPLING, &[&listen]].concat();
+    let cluster = Cluster::of(&[own.tcp(), other.endpoint()], &options)?;
+    cluster.wait_until_measured()?;
+    cluster
+        .flotilla("team create shop --allow image:shop --default-memory 32m")?
+        .ok()?;
+    let shop = User::of(&cluster, "shop-ci --role deployer --team shop")?;
+    shop.prints("docker container prune -f", "Total reclaimed space: 0B")?;
+    let id = shop.ok(&format!(
+        "docker network create spare >/dev/null; docker create -v data:/data -e constraint:node=={} shop/app",
+        own.name()
+    ))?;
+
+    drop(other.take());
+    shop.prints("docker images --all --format {{.Repository}}", "shop/app")?;
+    contains(&shop.ok("docker container prune -f")?, &id)?;
+    shop.prints("docker volume ls -qf dangling=true", "data")?;
+    shop.prints(
+        "docker network ls -f dangling=true --format {{.Name}}",
+        "spare",
+    )?;
+    contains(&shop.ok("docker network prune -f")?, "spare")?;
+    let requests = other.take();
+    ensure!(requests.is_empty(), "the other node got {requests:?}");
+    Ok(())
 }
