@@ -26,6 +26,8 @@ struct Claim {
     team: Option<TeamName>,
     /// The owner gets only the requests for its routes.
     is_routed: bool,
+    /// A container on its host's network exposes the port. That claim was never checked, so it renews no other.
+    is_exposed: bool,
 }
 
 impl Cluster {
@@ -182,6 +184,7 @@ impl Claim {
             number,
             team: team.cloned(),
             is_routed: false,
+            is_exposed: false,
         }
     }
 
@@ -205,7 +208,10 @@ fn claims_of_container<'a>(
     let ports = ports.filter(|claim| claim.origin != PortOrigin::Task);
     ports.flat_map(move |claim| {
         let numbers = std::iter::once(claim.port.number).chain(claim.substitutes);
-        numbers.map(move |number| Claim::exclusive(team, claim.port.protocol, number))
+        numbers.map(move |number| Claim {
+            is_exposed: claim.origin == PortOrigin::Exposed,
+            ..Claim::exclusive(team, claim.port.protocol, number)
+        })
     })
 }
 

@@ -119,10 +119,7 @@ pub fn judge(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiError
     check_kernel_settings(team, host)?;
     check_mounts(team, host)?;
     check_limits(team, host, HOST)?;
-    let bindings = members(&host["PortBindings"]).flat_map(|(_, all)| items(all));
-    for binding in bindings {
-        check_host_port(team, text(&binding["HostPort"]))?;
-    }
+    check_published_ports(team, host, source)?;
     if source != Source::ClientWithFiles {
         binds::check(team, body.to_string().as_bytes())?;
     }
@@ -330,6 +327,34 @@ fn check_limits(team: &Team, limits: &Value, parent: &str) -> Result<(), ApiErro
             "an admin can raise the limit with `flotilla team update {name} --pids-limit {pids}`"
         );
         return Err(refusal(team, format!("{parent}PidsLimit={pids}"), remedy));
+    }
+    Ok(())
+}
+
+/// Besides system ports, refuses those that an engine would publish without a claim in the table of port owners.
+fn check_published_ports(team: &Team, host: &Value, source: Source) -> Result<(), ApiError> {
+    let publishes_all = host["PublishAllPorts"] == true;
+    let mut bindings = members(&host["PortBindings"]).peekable();
+    // They would be published as soon as the container is connected to another network.
+    if text(&host["NetworkMode"]) == "none" && (publishes_all || bindings.peek().is_some()) {
+        let what = "publishing ports with HostConfig.NetworkMode=none";
+        return Err(refusal(
+            team,
+            what,
+            "give it a network, or remove the ports",
+        ));
+    }
+    if publishes_all && source == Source::Task {
+        let what = "HostConfig.PublishAllPorts in a service";
+        return Err(refusal(team, what, "publish each port with --publish"));
+    }
+    for (port, host_ports) in bindings {
+        for host_port in items(host_ports).map(|binding| text(&binding["HostPort"])) {
+            check_host_port(team, host_port)?;
+            if host_port.contains('-') && port.to_ascii_lowercase().ends_with("/sctp") {
+                return Err(refusal(team, "a range of SCTP ports", "name one port"));
+            }
+        }
     }
     Ok(())
 }

@@ -309,3 +309,26 @@ fn unknown_parameters_are_dropped_and_harmful_ones_refused() {
         assert_refused(judged(query), query.split('=').next().unwrap());
     }
 }
+
+#[test]
+fn no_port_is_published_without_a_claim() {
+    for (host, words) in [
+        (
+            r#""NetworkMode":"none","PortBindings":{"80/tcp":[{"HostPort":"8080"}]}"#,
+            "NetworkMode=none",
+        ),
+        (
+            r#""NetworkMode":"none","PublishAllPorts":true"#,
+            "NetworkMode=none",
+        ),
+        (
+            r#""PortBindings":{"80/sctp":[{"HostPort":"8080-8081"}]}"#,
+            "SCTP",
+        ),
+    ] {
+        assert_refused(with_host(&shop(), host), words);
+    }
+    with_host(&shop(), r#""NetworkMode":"none","PortBindings":{}"#).unwrap();
+    let task = br#"{"Image":"a","HostConfig":{"PublishAllPorts":true}}"#;
+    assert_refused(judge(&shop(), task, Source::Task), "--publish");
+}

@@ -71,6 +71,13 @@ pub(crate) fn choose_numbers(
             protocol, address, ..
         } = binding;
         let range = binding.range.unwrap_or(view.policy().random_ports);
+        let has_port_of_team = || {
+            (range.first..=range.last).any(|number| {
+                view.cluster
+                    .check_port_owner(None, protocol, number)
+                    .is_err()
+            })
+        };
         match free_number(view, publisher, protocol, address, range, ports, random) {
             Some(number) => {
                 ports.push(PortClaim {
@@ -92,7 +99,7 @@ pub(crate) fn choose_numbers(
             }
             // A range may be fully taken in the cluster and still have a free port on the node when the container
             // starts. The engine decides then.
-            None if binding.range.is_some() && publisher.team.is_none() => {}
+            None if binding.range.is_some() && publisher.team.is_none() && !has_port_of_team() => {}
             // The engine could choose another owner's port.
             None if binding.range.is_some() => {
                 return Err(Unplaceable::Conflict(format!(

@@ -76,6 +76,11 @@ fn ports(lab: &Lab) -> Result<()> {
         "belongs to team blog",
     )?;
 
+    cluster.ok("create --name exposing --network host --expose 8081 busybox")?;
+    cluster.assert_error("create -p 8081:80 busybox", "belongs to team blog")?;
+    blog.ok("docker create -p 8080:80 busybox")?;
+    cluster.assert_error("create -p 8080-8081:80 busybox", "are taken in the cluster")?;
+
     // A stopped container keeps its port.
     cluster.ok(&format!("run -d --name admin -p 8082:80 {SLEEP}"))?;
     blog.ok(&format!(
