@@ -5,17 +5,17 @@
 use std::collections::BTreeSet;
 
 use api_compat::ApiVersion;
-use api_compat::images::reference::ImageRef;
+use api_compat::images::reference::{ImageRef, is_id_prefix};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::files::Bind;
-use flotilla_model::{ContainerId, Grant, Network, Placement, Service, Team};
+use flotilla_model::{ContainerId, Grant, Network, Placement, Service, Team, VersionedSpec};
 use flotilla_state::Cluster;
 use serde_json::Value;
 
 use super::container::{grant_for_capability, ungranted_port};
 use super::schema::{items, members, text};
-use super::{binds, images, names, objects, ownership, refusal, service};
+use super::{binds, images, names, needs_grant, objects, ownership, refusal, service};
 use crate::requests::containers::lookup::resolve;
 use crate::scheduler::is_engine_socket;
 use crate::view::View;
@@ -65,7 +65,7 @@ pub fn used_by_container(
         !is_engine_socket(&it.source) && !binds::is_granted(team, &it.source, it.is_read_only)
     });
     used.extend(mounted.into_iter().map(binds::grant_for));
-    used.extend(used_by_image(view.cluster, team, text(&body["Image"])));
+    used.extend(used_by_image(view, team, text(&body["Image"])));
     used.retain(|grant| !team.has(grant));
     used
 }
@@ -144,9 +144,7 @@ pub fn used_by_service(view: &View<'_>, team: &Team, service: &Service) -> BTree
         }
     }
     let spec = service.spec.read().ok();
-    used.extend(
-        spec.and_then(|spec| used_by_image(view.cluster, team, &spec.task.container.image)),
-    );
+    used.extend(spec.and_then(|spec| used_by_image(view, team, &spec.task.container.image)));
     used
 }
 
@@ -160,8 +158,51 @@ pub fn refuse(team: &Team, container: &str, grant: &Grant) -> ApiError {
     refusal(team, format!("using container {container}"), remedy)
 }
 
+/// Fails if a service uses a withdrawn grant.
+pub fn check_service(view: &View<'_>, team: &Team, service: &Service) -> Result<(), ApiError> {
+    match used_by_service(view, team, service).first() {
+        Some(grant) => Err(needs_grant(
+            team,
+            format!("updating service {}", service.name),
+            grant,
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the tasks of a stored spec would need a grant that the team has lost since.
+pub fn check_stored_spec(
+    view: &View<'_>,
+    team: &Team,
+    spec: &VersionedSpec,
+) -> Result<(), ApiError> {
+    service::judge(view, team, &spec.text)?;
+    let image = spec.read()?.task.container.image;
+    match used_by_image(view, team, &image) {
+        Some(grant) => Err(needs_grant(team, format!("the image {image:.200}"), &grant)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the withdrawn grant that allowed an image's name, or one of the names of the image with this ID.
+fn used_by_image(view: &View<'_>, team: &Team, reference: &str) -> Option<Grant> {
+    if team.withdrawn.is_empty() || images::may_use(view, team, reference) {
+        return None;
+    }
+    let used_by = |name: &str| used_by_image_name(view.cluster, team, name);
+    if !is_id_prefix(reference) {
+        return used_by(reference);
+    }
+    let nodes = view.inventory.nodes();
+    nodes
+        .filter_map(|node| node.images.find(reference))
+        .flat_map(|image| image.tags.iter().chain(&image.digests))
+        .find_map(|name| used_by(name))
+        .or_else(|| used_by(reference))
+}
+
 /// A team may also lose an image because the cluster forgets old pulls, so only withdrawn grants count.
-fn used_by_image(cluster: &Cluster, team: &Team, name: &str) -> Option<Grant> {
+fn used_by_image_name(cluster: &Cluster, team: &Team, name: &str) -> Option<Grant> {
     if images::may_use_name(cluster, team, name) {
         return None;
     }

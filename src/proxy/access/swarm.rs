@@ -7,7 +7,7 @@ use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::{ClientRole, Team};
 use flotilla_planner::access::images::{in_allowed_registry, may_use};
-use flotilla_planner::access::{objects, operator, ownership, service};
+use flotilla_planner::access::{objects, operator, ownership, service, withdrawn};
 use flotilla_planner::view::View;
 
 use super::images::prove_access;
@@ -43,13 +43,15 @@ pub(super) async fn service(
         Operation::ServiceUpdate if is_rollback(exchange)? => match &found.previous {
             Some(previous) => proxy
                 .manager
-                .view(|view| service::judge(view, team, &previous.text))
-                .map(drop),
+                .view(|view| withdrawn::check_stored_spec(view, team, previous)),
             None => Ok(()),
         },
         Operation::ServiceUpdate if exchange.peer.caller.role == ClientRole::Deployer => {
             judge_spec(proxy, team, exchange).await
         }
+        Operation::ServiceUpdate if !team.withdrawn.is_empty() => proxy
+            .manager
+            .view(|view| withdrawn::check_service(view, team, &found)),
         _ => Ok(()),
     }
 }

@@ -13,7 +13,7 @@ use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_spec::TaskSpec;
 use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
-    ServicePort, TeamName, VersionedSpec, with_replicas,
+    ServicePort, TeamName, UpdateState, VersionedSpec, with_replicas,
 };
 use flotilla_state::{
     Cluster, DesiredService, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, ServiceChange,
@@ -123,6 +123,9 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             if let Some(other) = previous.filter(|spec| spec.version != service.spec.version) {
                 self.check_host_options(&read(&other.text)?)?;
                 self.check_networks_exist(&other.networks)?;
+            }
+            if let Some(previous) = previous {
+                self.check_former_routes(service, previous)?;
             }
             return Ok(ServiceChange::Rollback {
                 why: "manually requested rollback".to_owned(),
@@ -238,6 +241,8 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         name: &str,
         entry: &IngressSpec,
     ) -> Result<Vec<ServicePort>, Error> {
+        let existing = self.cluster.service_named(name);
+        let owner = existing.map_or(self.team, |service| service.team.as_ref());
         let may = |port: &ServicePort| {
             port.is_ingress && port.protocol == Protocol::Tcp && entry.is_http(port.published)
         };
@@ -248,10 +253,31 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             port.is_routed = true;
             let all = self.cluster.services_at(port.protocol, port.published);
             for other in all.filter(|other| other.name != name) {
-                check_shared(self.team, port.published, entry, other)?;
+                check_shared(self.team, owner, port.published, entry, other)?;
             }
         }
         Ok(ports)
+    }
+
+    /// Fails if another owner has taken a route of a service's previous spec.
+    fn check_former_routes(
+        &self,
+        service: &Service,
+        previous: &VersionedSpec,
+    ) -> Result<(), Error> {
+        for port in previous.ports.iter().filter(|port| port.is_routed) {
+            let all = self.cluster.services_at(port.protocol, port.published);
+            for other in all.filter(|other| other.team != service.team) {
+                check_shared(
+                    self.team,
+                    service.team.as_ref(),
+                    port.published,
+                    &previous.entry(),
+                    other,
+                )?;
+            }
+        }
+        Ok(())
     }
 
     fn free_ingress(&self, protocol: Protocol, others: &[ServicePort]) -> Result<u16, Error> {
@@ -280,13 +306,25 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
 }
 
 fn check_shared(
-    team: Option<&TeamName>,
+    reader: Option<&TeamName>,
+    owner: Option<&TeamName>,
     port: u16,
     entry: &IngressSpec,
     other: &Service,
 ) -> Result<(), Error> {
-    let its = other.spec.entry();
-    let holder = describe(team, other.team.as_ref(), "service", &other.name);
+    let mut its = other.spec.entry();
+    // Another owner's update may still roll back by itself.
+    let is_updating = other
+        .update
+        .as_ref()
+        .is_some_and(|update| update.state == UpdateState::Updating);
+    if let Some(previous) = &other.previous
+        && is_updating
+        && other.team.as_ref() != owner
+    {
+        its.routes.extend(previous.entry().routes);
+    }
+    let holder = describe(reader, other.team.as_ref(), "service", &other.name);
     let why = match entry.routes.iter().find(|route| its.routes.contains(route)) {
         Some(route) => {
             format!("the route {route} on port {port} is already in use by {holder}")

@@ -16,6 +16,7 @@ pub(super) fn cases() -> Vec<Case> {
             "a_container_that_cannot_start_closes_no_port",
             refused_start,
         ),
+        case("a_rollback_takes_no_route_or_grant_back", rollbacks),
         case("a_quota_holds_after_an_engine_restart", quota),
         case("a_project_changes_hands_only_on_request", projects),
         case("a_withdrawn_grant_closes_older_containers", withdrawn_grant),
@@ -323,6 +324,40 @@ fn withdrawn_grant(lab: &Lab) -> Result<()> {
     shop.fails("docker network connect own plain", "--allow subnets")?;
     shop.ok("docker exec plain true; docker logs old; docker rm -f beside old heir")
         .map(drop)
+}
+
+fn rollbacks(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    let shop = User::deployer(
+        &cluster,
+        "shop",
+        "--allow route:example.org --allow image:corp",
+    )?;
+    let (create, route) = ("service create -d --replicas 0", "com.flotilla.route");
+    shop.ok(&format!(
+        "docker {create} --name web -p 8081:80 -l {route}=a.example.org busybox
+         docker service update -d --label-add {route}=b.example.org web"
+    ))?;
+    cluster.ok(&format!(
+        "{create} --name site -p 8081:80 -l {route}=a.example.org busybox"
+    ))?;
+    shop.fails(
+        "docker service rollback -d web",
+        "in use by another owner's service",
+    )?;
+
+    cluster.ok("create --name base busybox")?;
+    let image = cluster.ok("commit base corp/app")?;
+    shop.ok(&format!(
+        "docker {create} --name current corp/app; docker {create} --name updated corp/app
+         docker service update -d --image busybox updated; docker create --name by-id {image}"
+    ))?;
+    let withdrawn = cluster.flotilla("team update shop --allow-rm image:corp")?;
+    contains(&withdrawn.stderr, "container by-id still uses image:corp")?;
+    shop.fails("docker service rollback -d updated", "--allow image:corp")?;
+    shop.fails("docker export -o files by-id", "--allow image:corp")?;
+    let operator = User::of(&cluster, "oncall --role operator --team shop")?;
+    operator.fails("docker service scale -d current=1", "--allow image:corp")
 }
 
 fn renewal(lab: &Lab) -> Result<()> {
