@@ -878,6 +878,10 @@ pub struct NewCreateSpec {
     /// The requested restart policy of an exclusive container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclusive: Option<RestartPolicy>,
+    /// The ports that an adopted container publishes. It gets those that have no other owner. Empty below
+    /// [`OWNERS`](crate::OWNERS).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adopted_ports: Vec<PortClaim>,
 }
 
 /// The reason why containers leave their node.

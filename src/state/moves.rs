@@ -113,6 +113,15 @@ pub(super) fn set_create_spec(
         placement.if_lost.restarts = new.restarts;
         placement.if_lost.own_policy = new.own_policy;
         placement.if_lost.exclusive = new.exclusive;
+        for claim in &new.adopted_ports {
+            let (owner, port) = (placement.team.as_ref(), claim.port);
+            if cluster
+                .check_port_owner(owner, port.protocol, port.number)
+                .is_ok()
+            {
+                placement.ports.push(claim.clone());
+            }
+        }
         cluster.put(placement);
     }
     Ok(Change::Placement(new.request))

@@ -611,10 +611,15 @@ fn volumes_to_adopt(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
     let Some(node) = view.inventory.node(container.host.id) else {
         return Vec::new();
     };
+    let team = team_of_container(view, container).map(|team| &team.name);
     let is_free = |name: &str| {
         let record = view.cluster.volume(Realm::DEFAULT, name);
         let bound = record.and_then(|record| record.location.bound());
-        bound.is_none_or(|bound| bound == node.info.id)
+        let claimant = record.and_then(|record| record.team.as_ref());
+        // Binding a name that another team has only claimed would give that team the data.
+        bound.map_or(claimant.is_none() || claimant == team, |bound| {
+            bound == node.info.id
+        })
     };
     let names = container.volumes.iter();
     let named = names.filter(|name| !is_anonymous(name) && is_free(name));

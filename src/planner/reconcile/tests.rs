@@ -304,6 +304,7 @@ fn missing_or_stale_create_spec_is_fetched() {
     assert_eq!(world.action_names(key), "");
     world.busy.clear();
     world.apply(Command::SetCreateSpec(NewCreateSpec {
+        adopted_ports: Vec::new(),
         request: request(1),
         create_spec_id: BlobId::from_bytes([2; 32]),
         outdated: world

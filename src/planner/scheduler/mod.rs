@@ -66,7 +66,7 @@ pub use pins::is_precreated;
 pub use pins::needed_on;
 pub use pins::new_volumes;
 pub use placement::{Choice, Scheduler, Unplaceable, has_client_files, reschedule_info_of};
-pub use ports::host::{Number, Random, exposed_claim, retained_port_numbers};
+pub use ports::host::{Number, Random, adopted_ports, exposed_claim, retained_port_numbers};
 pub use ports::ingress::{shared_ingress_ports, substitute_held_ports};
 pub use pull_targets::{PullTo, Receiver, receivers};
 pub use rebalance::nodes_to_relieve;

@@ -8,6 +8,7 @@ use flotilla_model::{ContainerId, LOCAL_DRIVER, NodeId, Placement, Realm, Volume
 use flotilla_state::{deferred, stray_volumes, superseded, volume_moves};
 
 use super::View;
+use crate::access::ownership::unrecorded_holders;
 
 /// Returns true if the name is one that engines give to anonymous volumes.
 pub fn is_anonymous(name: &str) -> bool {
@@ -167,7 +168,14 @@ pub fn pinned_by_other(
     all.filter(|name| !except.contains(*name))
         .find_map(|name| {
             if let Some(record) = view.cluster.volume(placement.realm, name) {
-                return record.location.bound().map(|_| format!("volume {name}"));
+                // An adopted container mounts data under a name that a team has claimed since.
+                let is_contested = || {
+                    placement.volumes.iter().all(|recorded| recorded != name)
+                        && unrecorded_holders(view, record).contains(&placement.node)
+                };
+                let is_pinned = record.location.bound().is_some()
+                    || (record.spec.kind() == VolumeKind::OneNode && is_contested());
+                return is_pinned.then(|| format!("volume {name}"));
             }
             if is_anonymous(name) {
                 return Some("an anonymous volume".to_owned());

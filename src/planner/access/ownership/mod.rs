@@ -22,7 +22,8 @@ pub use self::containers::{
     team_of_id,
 };
 pub use self::networks::{joinable_networks, may_join, network, network_lists};
-pub(super) use self::volumes::{anonymous_volumes, owns_recorded_volume, unrecorded_holders};
+pub(crate) use self::volumes::unrecorded_holders;
+pub(super) use self::volumes::{anonymous_volumes, owns_recorded_volume};
 pub use self::volumes::{check_uncontested, check_volume, owns_volume, volume_lists};
 use super::images;
 use crate::requests::containers::lookup::resolve;

@@ -92,7 +92,7 @@ fn volume_exists(view: &View<'_>, name: &str) -> bool {
 
 /// Returns the nodes with a volume of this name that the cluster did not create for it, and would take for it. Such a volume
 /// has appeared after the name was taken, for example on a new node.
-pub(in crate::access) fn unrecorded_holders(view: &View<'_>, record: &Volume) -> Vec<NodeId> {
+pub(crate) fn unrecorded_holders(view: &View<'_>, record: &Volume) -> Vec<NodeId> {
     if record.location.bound().is_some() || record.protection.hold.is_some() {
         return Vec::new();
     }

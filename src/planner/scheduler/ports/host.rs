@@ -5,8 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use api_compat::containers::create::{Create, HostPort, NetworkMode, PortChoice, exposed_ports};
 use api_compat::extensions::labels;
 use flotilla_model::{
-    NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy, TeamName,
+    NodeId, Placement, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy,
+    TeamName,
 };
+use flotilla_state::{Cluster, OWNERS};
 
 use super::ingress::substitute_ports;
 use crate::scheduler::Unplaceable;
@@ -210,6 +212,21 @@ pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
             })
         })
         .collect()
+}
+
+/// Returns the claims that make the owner of an adopted container the owner of its ports. They hold no port on the node,
+/// where another container may have it by now.
+pub fn adopted_ports(
+    cluster: &Cluster,
+    placement: &Placement,
+    wanted: &Create<'_>,
+) -> Vec<PortClaim> {
+    let has_owners = cluster.feature_level() >= OWNERS && cluster.teams().next().is_some();
+    if has_owners && placement.create_spec_id.is_none() && placement.ports.is_empty() {
+        waiting(port_claims(wanted))
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns the claim for a port that a container exposes on its host's network.
