@@ -41,7 +41,12 @@ pub(crate) async fn rename(host: &Host, id: ContainerId, name: &str) -> Result<(
 
 /// Stops a container with its configured signal and timeout.
 pub(crate) async fn stop(host: &Host, container: ContainerId) {
-    let stopping = host.stop_container(&container, None);
+    stop_within(host, container, None).await;
+}
+
+/// Like [`stop`], but kills the container after these seconds, if they are given.
+pub(crate) async fn stop_within(host: &Host, container: ContainerId, seconds: Option<i32>) {
+    let stopping = host.stop_container(&container, seconds);
     if let Err(error) = host.within(STOP_TIMEOUT, stopping).await
         && !error.is_not_found()
     {

@@ -35,9 +35,11 @@ use api_compat::protocol::version::ApiVersion;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
 use flotilla_ingress::IngressServer;
+use flotilla_model::ContainerId;
 use flotilla_monitor::{Alerter, Graphs};
 use flotilla_peers::Managers;
 use flotilla_planner::scheduler::PullTo;
+use flotilla_runtime::KeyedLock;
 use flotilla_transport::certificates::Server;
 use futures_util::future::BoxFuture;
 
@@ -96,6 +98,8 @@ pub struct Proxy {
     execs: docker::exec::Execs,
     builders: docker::build::builders::Builders,
     built: access::builder::Results,
+    /// Serialises the updates of a container, because a failed one restores the reservation from before it.
+    updates: KeyedLock<ContainerId>,
     services: docker::swarm::ListCache,
     versions: docker::system::Advertised,
     dashboard: dashboard::Shared,
@@ -120,6 +124,7 @@ impl Proxy {
             execs: docker::exec::Execs::default(),
             builders: docker::build::builders::Builders::default(),
             built: access::builder::Results::default(),
+            updates: KeyedLock::default(),
             services: docker::swarm::ListCache::default(),
             versions: docker::system::Advertised::default(),
             dashboard: dashboard::Shared::default(),

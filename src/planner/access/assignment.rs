@@ -17,8 +17,9 @@ use flotilla_state::{Object, Refusal};
 use serde_json::Value;
 
 use super::container::{self, Source};
+use super::schema::int;
 use super::withdrawn::{shared_references, sharing_partners};
-use super::{check_name, check_references, objects, ownership, service};
+use super::{check_name, check_references, objects, ownership, refusal, service};
 use crate::requests::containers::lookup::resolve;
 use crate::scheduler::is_engine_socket;
 use crate::view::View;
@@ -124,6 +125,11 @@ pub fn check_container(
         all.retain(|name, _| !labels::is_hidden(name));
     }
     let checked = check_name(team, &placement.name).and_then(|()| {
+        // The quota would count it instead of the limit, which the team could then raise freely.
+        if source == Source::Client && int(&body["HostConfig"]["MemoryReservation"]) > 0 {
+            let remedy = "recreate the container without --memory-reservation";
+            return Err(refusal(team, "HostConfig.MemoryReservation", remedy));
+        }
         let mut allowed = container::judge(team, body.to_string().as_bytes(), source)?;
         check_references(view, team, &mut allowed, source).map(|()| allowed)
     });

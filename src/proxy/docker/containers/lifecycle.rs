@@ -541,6 +541,7 @@ async fn reserve_and_update(
     container: &Arc<Container>,
 ) -> Outcome {
     let caller = exchange.peer.caller.clone();
+    let _updating = proxy.updates.lock(container.id).await;
     let before = proxy.manager.view(|view| view.claim_of(container));
     let containers = &proxy.manager.containers;
     let requested = resources_after_update(&host, container, &body).await;

@@ -150,7 +150,7 @@ fn quota(lab: &Lab) -> Result<()> {
     let shop = User::deployer(&cluster, "shop", "--memory 64m --default-memory 64m")?;
     for name in ["web1", "web2", "web3"] {
         shop.ok(&format!(
-            "docker run -d --name {name} --restart always {SLEEP}; docker stop {name}"
+            "docker run -d --name {name} --restart always --stop-timeout -1 busybox sleep 600; docker stop -t 0 {name}"
         ))?;
     }
     let host = lab.host(0);
@@ -245,10 +245,12 @@ fn projects(lab: &Lab) -> Result<()> {
     admin.fails("flotilla owner set blog container/root", "Privileged")?;
     admin.ok(&format!(
         "docker create --name ci -v /var/run/docker.sock:/var/run/docker.sock busybox
+         docker create --name soft -m 32m --memory-reservation 8m busybox
          docker run -d --name main {SLEEP}; docker run -d --name side --pid container:main {SLEEP}
          docker volume create -o type=none -o o=bind -o device=/etc --label com.docker.compose.project=host etc"
     ))?;
     for (object, error) in [
+        ("container/soft", "without --memory-reservation"),
         ("container/ci", "its Docker socket"),
         ("container/main", "container side uses container main"),
         ("project/host", "add volume/etc"),
