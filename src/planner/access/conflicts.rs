@@ -6,6 +6,7 @@ use std::fmt::Display;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Realm, TeamName};
+use flotilla_state::Cluster;
 
 use super::ownership::team_of_id;
 use crate::view::View;
@@ -24,6 +25,16 @@ pub fn describe(
         format!("{kind} {name}")
     } else {
         format!("another owner's {kind}")
+    }
+}
+
+/// Returns the name of a container, unless the reader is in a team and the container is not.
+pub fn container_name<'a>(cluster: &Cluster, reader: Option<&TeamName>, name: &'a str) -> &'a str {
+    let placement = cluster.placement_named(Realm::DEFAULT, name);
+    if reader.is_none() || reader == placement.and_then(|placement| placement.team.as_ref()) {
+        name
+    } else {
+        "another owner's container"
     }
 }
 

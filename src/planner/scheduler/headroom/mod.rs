@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::{
-    NodeId, Placement, Realm, RequestId, Resources, SurviveNodeLoss, VolumeLocation,
+    NodeId, Placement, Realm, RequestId, Resources, SurviveNodeLoss, TeamName, VolumeLocation,
 };
 
 use super::{
     Choice, CreateInput, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
 };
+use crate::access::conflicts::container_name;
 use crate::scheduler;
 use crate::view::{Image, View, volumes};
 
@@ -148,7 +149,11 @@ impl Scheduler {
         if view.policy().survive_node_loss == SurviveNodeLoss::Off {
             return Ok(None);
         }
-        self.check_load(view, load_added_by(view, input, node))
+        self.check_load(
+            view,
+            input.caller.team.as_ref(),
+            load_added_by(view, input, node),
+        )
     }
 
     /// Checks an update or a new start of a container with these resources. Returns a warning if there is one.
@@ -182,12 +187,13 @@ impl Scheduler {
                 .then_some(whole),
             instead_of: Some(placement.request),
         };
-        self.check_load(view, added)
+        self.check_load(view, placement.team.as_ref(), added)
     }
 
     fn check_load(
         &mut self,
         view: &View<'_>,
+        team: Option<&TeamName>,
         added: AddedLoad,
     ) -> Result<Option<String>, Unplaceable> {
         if added.more.is_empty() {
@@ -197,7 +203,7 @@ impl Scheduler {
         let mut headroom = FailoverHeadroom::new(view);
         headroom.add(added);
         let at_risk = headroom.at_risk(&mut self.survival);
-        enforce_policy(view, headroom.warning(node, &at_risk))
+        enforce_policy(view, headroom.warning(team, node, &at_risk))
     }
 
     /// Returns the N+1 check for a dry run, or `None` if it is disabled.
@@ -358,7 +364,12 @@ impl<'a> FailoverHeadroom<'a> {
 
     /// Returns the warning about nodes that the cluster could not lose with the new container on `node`. Names the
     /// containers that would find no capacity, for the first of these nodes.
-    fn warning(&self, node: NodeId, at_risk: &[NodeId]) -> Option<String> {
+    fn warning(
+        &self,
+        reader: Option<&TeamName>,
+        node: NodeId,
+        at_risk: &[NodeId],
+    ) -> Option<String> {
         let name = |id: NodeId| Some(self.view.cluster.node(id)?.name.as_str());
         let mut lost: Vec<_> = at_risk
             .iter()
@@ -369,7 +380,10 @@ impl<'a> FailoverHeadroom<'a> {
         let movable = self.movable_on(id);
         let loads: Vec<Load> = movable.iter().map(|(_, load)| load.clone()).collect();
         let stranded = unschedulable(&loads, id, &self.standbys);
-        let stranded = stranded.iter().map(|at| movable[*at].0.as_str());
+        let stranded = stranded.iter().map(|at| match movable[*at].0.as_str() {
+            NEW_CONTAINER => NEW_CONTAINER,
+            name => container_name(self.view.cluster, reader, name),
+        });
         let names: Vec<_> = lost.iter().map(|(name, _)| *name).collect();
         Some(format!(
             "with this container on {}, the containers on {} would not fit elsewhere if that node was lost (on {first}: {})",
@@ -416,7 +430,11 @@ impl HeadroomDryRun<'_> {
         let before = self.headroom.standby(node).cloned();
         self.headroom.add(added);
         let at_risk = self.headroom.at_risk(&mut self.survival);
-        let enforce_policy = enforce_policy(view, self.headroom.warning(node, &at_risk));
+        let enforce_policy = enforce_policy(
+            view,
+            self.headroom
+                .warning(input.caller.team.as_ref(), node, &at_risk),
+        );
         match (&enforce_policy, before) {
             (Err(_), Some(before)) => self.headroom.undo_add(before),
             (Err(_), None) => {}

@@ -81,6 +81,8 @@ impl Scheduler {
             pins: waiting.pins(view, &wanted),
             ..CreateInput::new(&wanted, &policies, caller.clone(), request)
         };
+        // The service's team reads the reason why its task waits.
+        input.caller.team.clone_from(&waiting.service.team);
         let named = (request, &*name);
         let attempts = match role_of(&wanted, waiting.team.is_some()) {
             Some(_) => waiting.fuller_nodes(view),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use api_compat::containers::create::Create;
 use flotilla_model::{NodeId, PortOrigin, PublishedPort, Task};
 
+use crate::access::conflicts::container_name;
 use crate::scheduler::Pin;
 use crate::scheduler::ports::host::port_claims;
 use crate::scheduler::ports::ingress::can_be_shared;
@@ -31,11 +32,13 @@ fn host_port_pin(view: &View<'_>, task: &Task, port: &PublishedPort) -> Option<P
     let replaced: BTreeSet<_> = same_slot
         .filter_map(|task| Some(&view.placement_of_task(task)?.name))
         .collect();
+    let service = view.cluster.service(task.service);
+    let team = service.and_then(|service| service.team.as_ref());
     let (mut nodes, mut holders) = (BTreeSet::new(), BTreeSet::new());
     for node in view.cluster.nodes() {
         let mut users = port_users(view, node.id, port);
         match users.find(|name| !replaced.contains(name)) {
-            Some(holder) => holders.insert(holder),
+            Some(holder) => holders.insert(container_name(view.cluster, team, &holder).to_owned()),
             None => nodes.insert(node.id),
         };
     }
