@@ -5,6 +5,8 @@
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
+use api_compat::swarm::service_spec::ServiceSpec;
+use flotilla_model::inventory::Container;
 use flotilla_model::{Realm, Team, TeamName};
 use flotilla_state::superseded::is_superseded_volume;
 
@@ -22,7 +24,8 @@ pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), 
     let mut networks = view.cluster.networks_of_group(project);
     if containers
         .iter()
-        .any(|it| is_foreign(view.cluster, Some(&team.name), it))
+        .filter(|container| is_foreign(view.cluster, Some(&team.name), container))
+        .any(|container| !only_inherits(view, container, project))
         || networks.any(|it| !super::ownership::may_join(team, it))
         || view
             .inventory
@@ -38,6 +41,22 @@ pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), 
         ));
     }
     Ok(())
+}
+
+/// Returns true if a container has the label of a project only because Compose has built its image.
+fn only_inherits(view: &View<'_>, container: &Container, project: &str) -> bool {
+    let of_image = || {
+        let (_, id) = container.image()?;
+        let image = view
+            .inventory
+            .node(container.host.id)?
+            .images
+            .with_id(&id)?;
+        let item = Json::parse(image.raw.get().as_bytes()).ok()?;
+        item.at(&["Labels", labels::COMPOSE_PROJECT])?.str()
+    };
+    container.label(labels::COMPOSE_CONFIG).is_none()
+        && of_image().is_some_and(|name| name == project)
 }
 
 /// An anonymous volume does not count, because it has no owner once its container is gone.
@@ -81,7 +100,9 @@ pub fn check_for_admin(view: &View<'_>, body: &[u8]) -> Result<(), ApiError> {
             .labelled(labels::COMPOSE_PROJECT, Some(&project));
         let owners = containers.iter().filter_map(|it| team_of(view.cluster, it));
         let networks = view.cluster.networks_of_group(&project);
+        let volumes = view.cluster.volumes_of_group(&project);
         if let Some(team) = owners
+            .chain(volumes.filter_map(|volume| volume.team.as_ref()))
             .chain(networks.filter_map(|it| it.team.as_ref()))
             .next()
         {
@@ -115,6 +136,25 @@ pub fn check_update_for_admin(view: &View<'_>, spec: &[u8]) -> Result<(), ApiErr
             service.name
         ))),
     }
+}
+
+/// Fails if an admin's `docker stack deploy` would replace a team's service. It may scale one, because the request of
+/// `docker service scale` looks the same.
+pub fn check_deploy_for_admin(view: &View<'_>, spec: &[u8]) -> Result<(), ApiError> {
+    let parsed = str::from_utf8(spec)
+        .ok()
+        .and_then(|text| ServiceSpec::parse(text).ok());
+    if let (Some(mut wanted), Some(stack)) = (parsed, stack_in(spec))
+        && let Some(service) = view.cluster.service_named(&wanted.name)
+        && let Some(team) = &service.team
+    {
+        let current = service.spec.read()?;
+        wanted.mode = current.mode;
+        if wanted != current {
+            return Err(owned("stack", &stack, team));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the owners of a stack's services. The client puts the stack's name before theirs.

@@ -10,7 +10,7 @@ use api_compat::protocol::route::Operation;
 use flotilla_model::{BadTeamName, TeamName};
 use flotilla_planner::access::{ownership, projects};
 use flotilla_transport::full;
-use http::header::CONTENT_LENGTH;
+use http::header::{CONTENT_LENGTH, USER_AGENT};
 
 use super::RESPONSE_MAX_BYTES;
 use super::request::set_query;
@@ -44,11 +44,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         check_create(proxy, &mut exchange).await?;
     }
     if operation == Operation::ServiceUpdate && exchange.peer.caller.role.is_admin() {
-        let body = exchange.read_body().await?;
-        proxy
-            .manager
-            .view(|view| projects::check_update_for_admin(view, &body))?;
-        *exchange.request.body_mut() = full(body);
+        check_update(proxy, &mut exchange).await?;
     }
     let mut reply = proxy.handle_by_role(exchange).await?;
     if is_inspect(operation) && reply.status().is_success() {
@@ -105,6 +101,22 @@ async fn check_create(proxy: &Proxy, exchange: &mut Exchange) -> Result<(), ApiE
             .manager
             .view(|view| ownership::check_uncontested(view, name));
         checked.map_err(ApiError::conflict)?;
+    }
+    *exchange.request.body_mut() = full(body);
+    Ok(())
+}
+
+async fn check_update(proxy: &Proxy, exchange: &mut Exchange) -> Result<(), ApiError> {
+    let (query, body) = (exchange.query()?, exchange.read_body().await?);
+    let manager = &proxy.manager;
+    manager.view(|view| projects::check_update_for_admin(view, &body))?;
+    // Only the docker CLI deploys stacks. Its `service update` and `service rollback` each send one of these parameters.
+    let client = exchange.headers().get(USER_AGENT);
+    if client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"))
+        && query.text("registryAuthFrom").is_empty()
+        && query.text("rollback").is_empty()
+    {
+        manager.view(|view| projects::check_deploy_for_admin(view, &body))?;
     }
     *exchange.request.body_mut() = full(body);
     Ok(())

@@ -46,6 +46,10 @@ fn own_builder(lab: &Lab) -> Result<()> {
         shop.ok("docker compose -p app up -d --build")?;
         shop.prints("docker exec app-web-1 cat /version", version)?;
     }
+    // An admin's container inherits the project's label from the image.
+    let image = shop.ok("docker inspect -f {{.Image}} app-web-1")?;
+    cluster.ok(&format!("create {image}"))?;
+    shop.ok("docker compose -p app up -d --force-recreate")?;
     let id = shop.ok("docker ps -q")?;
     shop.ok("docker compose -p app up -d")?;
     shop.prints("docker ps -q", &id)?;

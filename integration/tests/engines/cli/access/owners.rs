@@ -17,6 +17,7 @@ pub(super) fn cases() -> Vec<Case> {
             refused_start,
         ),
         case("a_rollback_takes_no_route_or_grant_back", rollbacks),
+        case("an_admins_deploy_replaces_nothing_of_a_team", deploys),
         case("a_quota_holds_after_an_engine_restart", quota),
         case("a_project_changes_hands_only_on_request", projects),
         case("a_withdrawn_grant_closes_older_containers", withdrawn_grant),
@@ -286,6 +287,35 @@ fn projects(lab: &Lab) -> Result<()> {
         "the stack name prod",
     )?;
     shop.prints("docker exec $(docker ps -q) cat index.html", "web")
+}
+
+fn deploys(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 1)?;
+    let shop = User::deployer(&cluster, "shop", SMALL)?;
+    let admin = User::of(&cluster, "admin")?;
+    for user in [&shop, &admin] {
+        user.write("compose.yaml", PROJECT)?;
+    }
+    shop.ok("docker compose -p app up -d; docker compose -p app down")?;
+    admin.fails(
+        "docker compose -p app up -d",
+        "project app belongs to team shop",
+    )?;
+
+    let deploy = "docker stack deploy -d -c compose.yaml prod";
+    shop.ok(deploy)?;
+    admin.fails(
+        &format!("VERSION=2 {deploy}"),
+        "stack prod belongs to team shop",
+    )?;
+    admin.ok(
+        "docker service scale -d prod_web=0; docker service update -d --label-add checked=yes prod_web
+         docker service rollback -d prod_web",
+    )?;
+    shop.prints(
+        "docker service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Env}} prod_web",
+        "[VERSION=1]",
+    )
 }
 
 fn withdrawn_grant(lab: &Lab) -> Result<()> {
