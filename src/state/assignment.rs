@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{
-    Grant, Name, Network, Placement, Realm, Service, ServiceFile, TeamName, Volume,
+    Grant, Name, Network, NodeId, Placement, Realm, Service, ServiceFile, TeamName, Volume,
+    VolumeSpec,
 };
 
 use crate::service_networks::referenced_networks;
-use crate::{Cluster, Object, Refusal, files, port_owners, services};
+use crate::{Cluster, Object, Refusal, files, port_owners, services, volumes};
 
 impl Cluster {
     /// Returns the cluster in which these objects belong to a team, or to none. A service takes its tasks along.
@@ -42,6 +43,14 @@ impl Cluster {
                 return Err(next.not_assignable(object, why));
             }
         }
+        Ok(next)
+    }
+
+    /// Returns the cluster in which a volume that a node has is recorded, without a team.
+    pub fn with_volume_on(&self, node: NodeId, spec: VolumeSpec) -> Result<Self, Refusal> {
+        let volume = Object::Volume(spec.name.clone());
+        let mut next = self.with_owner(None, &BTreeSet::from([volume]))?;
+        volumes::add_volume(&mut next, Realm::DEFAULT, None, spec, Some(node), true)?;
         Ok(next)
     }
 

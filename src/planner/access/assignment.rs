@@ -13,7 +13,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{
     LOCAL_DRIVER, Network, NodeId, Placement, Realm, Service, Team, VolumeKind, VolumeSpec,
 };
-use flotilla_state::{Object, Refusal};
+use flotilla_state::{Cluster, Object, Refusal};
 use serde_json::Value;
 
 use super::container::{self, Source};
@@ -194,15 +194,14 @@ pub fn check_shared(
 /// A volume with options may be a path or a device of a host. Fails for such a volume unless the request names it itself,
 /// and returns a warning if it does.
 pub fn check_volume(
-    view: &View<'_>,
+    cluster: &Cluster,
     name: &str,
     requested: &[String],
 ) -> Result<Option<String>, ApiError> {
     let is_plain = |spec: &VolumeSpec| {
         spec.driver == LOCAL_DRIVER && spec.options.as_ref().is_none_or(BTreeMap::is_empty)
     };
-    if view
-        .cluster
+    if cluster
         .volume(Realm::DEFAULT, name)
         .is_none_or(|volume| is_plain(&volume.spec))
     {

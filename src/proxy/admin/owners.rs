@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{Assignment, OwnerRequest};
-use flotilla_model::{Caller, Team};
+use flotilla_model::{Caller, NodeId, Team, VolumeSpec};
 use flotilla_planner::access::assignment;
 use flotilla_planner::view::View;
 use flotilla_state::{Cluster, Object, TeamStep};
@@ -29,17 +29,22 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
     for text in &request.objects {
         objects.extend(proxy.manager.view(|view| assignment::find(view, text))?);
     }
-    if team.is_some() {
-        record_volumes(proxy, &objects, &caller).await?;
+    let owner = team.as_ref().map(|team| &team.name);
+    let unrecorded = match owner {
+        Some(_) => unrecorded_volumes(proxy, &objects)?,
+        None => Vec::new(),
+    };
+    // Nothing is committed before all checks have passed on a copy of the state.
+    let refused = |refusal| from_manager(flotilla_control::Error::Refused(refusal));
+    let mut cluster = proxy.manager.cluster();
+    for (node, spec) in &unrecorded {
+        cluster = Arc::new(
+            cluster
+                .with_volume_on(*node, spec.clone())
+                .map_err(refused)?,
+        );
     }
-    let (cluster, owner) = (
-        proxy.manager.cluster(),
-        team.as_ref().map(|team| &team.name),
-    );
-    let next = cluster
-        .with_owner(owner, &objects)
-        .map_err(flotilla_control::Error::Refused);
-    let next = Arc::new(next.map_err(from_manager)?);
+    let next = Arc::new(cluster.with_owner(owner, &objects).map_err(refused)?);
     let mut changed = cluster.with_tasks(&objects);
     changed.retain(|object| cluster.owner_of(object) != owner);
     check_neighbours(proxy, &next, &changed).await?;
@@ -47,9 +52,7 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
     if let Some(team) = &team {
         for object in &changed {
             warnings.extend(match object {
-                Object::Volume(name) => proxy
-                    .manager
-                    .view(|view| assignment::check_volume(view, name, &request.objects))?,
+                Object::Volume(name) => assignment::check_volume(&next, name, &request.objects)?,
                 Object::Network(id) if let Some(network) = next.network(*id) => {
                     assignment::check_network(network, &request.objects)?
                 }
@@ -57,6 +60,7 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
             });
         }
     }
+    record_volumes(proxy, unrecorded, &caller).await?;
     let step = TeamStep::Assign(team.map(|team| team.name), objects.clone());
     let core = &proxy.manager.core;
     core.step_team(step, caller).await.map_err(from_manager)?;
@@ -69,33 +73,40 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
     reply::ok_json(&Assignment { objects, warnings })
 }
 
-/// Records the volumes that only their engines know. If another team has the name of one, it loses that first.
-async fn record_volumes(
+/// Returns those of the objects that are volumes which only their engines know.
+fn unrecorded_volumes(
     proxy: &Proxy,
     objects: &BTreeSet<Object>,
+) -> Result<Vec<(NodeId, VolumeSpec)>, ApiError> {
+    let mut copies = Vec::new();
+    for object in objects {
+        if let Object::Volume(name) = object {
+            copies.extend(
+                proxy
+                    .manager
+                    .view(|view| assignment::unrecorded_copies(view, name))?,
+            );
+        }
+    }
+    Ok(copies)
+}
+
+/// Records such volumes. If a team has the name of one, it loses that first.
+async fn record_volumes(
+    proxy: &Proxy,
+    volumes: Vec<(NodeId, VolumeSpec)>,
     caller: &Caller,
 ) -> Result<(), ApiError> {
     let manager = &proxy.manager;
-    for object in objects {
-        let Object::Volume(name) = object else {
-            continue;
-        };
-        let copies = manager.view(|view| assignment::unrecorded_copies(view, name))?;
-        if !copies.is_empty() && manager.cluster().owner_of(object).is_some() {
-            let release = TeamStep::Assign(None, BTreeSet::from([object.clone()]));
-            manager
-                .core
-                .step_team(release, caller.clone())
-                .await
-                .map_err(from_manager)?;
+    for (node, spec) in volumes {
+        let object = Object::Volume(spec.name.clone());
+        if manager.cluster().owner_of(&object).is_some() {
+            let release = TeamStep::Assign(None, BTreeSet::from([object]));
+            let released = manager.core.step_team(release, caller.clone());
+            released.await.map_err(from_manager)?;
         }
-        for (node, spec) in copies {
-            manager
-                .volumes
-                .add_volume(spec, Some(node), caller)
-                .await
-                .map_err(from_manager)?;
-        }
+        let recorded = manager.volumes.add_volume(spec, Some(node), caller);
+        recorded.await.map_err(from_manager)?;
     }
     Ok(())
 }

@@ -442,6 +442,12 @@ fn names(lab: &Lab) -> Result<()> {
     let read = "run --rm -v data:/v busybox cat /v/file";
     acme.fails(&format!("docker {read}"), "an admin must decide")?;
     acme.fails("docker volume rm data", "no such volume")?;
+    cluster.ok("create --name root --privileged busybox")?;
+    flotilla_fails(
+        &cluster,
+        "owner set acme volume/data container/root",
+        "Privileged",
+    )?;
     cluster.assert_error(read, "an admin must decide")?;
     cluster.flotilla("owner set acme volume/data")?.ok()?;
     acme.prints(&format!("docker {read}"), "private")
