@@ -92,6 +92,9 @@ pub fn renewed_access(
     let mut earlier: Vec<_> = own().filter(is_valid).collect();
     if earlier.is_empty() {
         earlier.extend(own().max_by_key(|it| it.certificate.issued));
+        // The newest may have been revoked because of its role.
+        let expired = own().filter(|record| record.certificate.revoked.is_none());
+        earlier.extend(expired.max_by_key(|record| record.certificate.issued));
     }
     let ambiguous = || AmbiguousRenewal(name.to_owned());
     let role = match role {
@@ -218,6 +221,19 @@ mod tests {
         let (old_viewer, old_admin) = (("viewer", "shop", false), ("admin", "", false));
         assert_eq!(renewed(&[old_admin, old_viewer], None, None), "viewer shop");
         assert_eq!(renewed(&[viewer, old_admin], None, None), "viewer shop");
+    }
+
+    #[test]
+    fn a_renewal_does_not_revive_a_revoked_role() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let all = [("viewer", 1, None), ("admin", 2, Some(at(3)))].map(|(role, issued, revoked)| {
+            serde_json::from_value(serde_json::json!({
+                "ID": "1", "Name": "ci", "IssuedBy": "local", "Issued": at(issued), "Expires": at(50),
+                "Revoked": revoked, "Role": role,
+            }))
+            .unwrap()
+        });
+        assert!(renewed_access(&all, "ci", (None, None), at(100)).is_err());
     }
 
     #[test]

@@ -128,8 +128,10 @@ pub(super) fn record_certificate(
     let retention = KEPT_AFTER_EXPIRY.saturating_add(cluster.shifted.max(SignedDuration::ZERO));
     // A renewal takes its role from the newest record of its name. Without one, it would be an admin's.
     let is_last_role = |known: &ClientCertificate| {
-        let is_newer =
-            |it: &Arc<ClientCertificate>| it.name == known.name && it.issued > known.issued;
+        let is_newer = |other: &Arc<ClientCertificate>| {
+            let is_revoked_admin = other.revoked.is_some() && other.access.role.is_admin();
+            other.name == known.name && other.issued > known.issued && !is_revoked_admin
+        };
         cluster.feature_level() >= OWNERS
             && !known.access.role.is_admin()
             && !cluster.certificates().any(is_newer)
