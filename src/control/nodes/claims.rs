@@ -1,10 +1,12 @@
-//! Keeps the cluster from adding an engine that another one manages.
+//! Keeps the cluster from adding an engine that another one manages, or that is a team's builder.
 
 use std::time::Duration;
 
 use flotilla_engine::Contact;
 use flotilla_model::inventory::Facts;
+use flotilla_model::{Endpoint, TeamName};
 use flotilla_planner::requests::nodes::admission::Member;
+use futures_util::future::join_all;
 
 use super::Nodes;
 
@@ -12,6 +14,9 @@ use super::Nodes;
 pub(super) const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for an engine that has just begun to respond. They may have yet to reconnect.
 pub(super) const LATE_CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Timeout for the login to a team's builder.
+const BUILDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why an engine cannot join.
 #[derive(Debug, thiserror::Error)]
@@ -26,9 +31,33 @@ pub(super) enum Obstacle {
          cluster's managers for good, and then run `flotilla node add {0}`"
     )]
     Managed(String),
+    #[error(
+        "it is the builder of team {0}, which is root there. Withdraw it with `flotilla team update {0} --allow-rm \
+         builder:ENGINE`, and reinstall the host before it runs others' work"
+    )]
+    Builder(TeamName),
 }
 
 impl Nodes {
+    /// Returns the team whose builder an engine is, under any address. A builder that does not respond is compared only by
+    /// its endpoint, so that its outage keeps no node out.
+    pub async fn team_building_on(&self, endpoint: &Endpoint, engine: &Facts) -> Option<TeamName> {
+        let cluster = self.core.cluster();
+        let name = &"builder".parse().ok()?;
+        let checks = cluster.teams().map(|team| async move {
+            let builder = team.builder()?;
+            if builder == endpoint {
+                return Some(team.name.clone());
+            }
+            let contact = self
+                .core
+                .fleet
+                .connect_within(BUILDER_TIMEOUT, builder, name);
+            (contact.await.ok()?.facts.engine_id == engine.engine_id).then(|| team.name.clone())
+        });
+        join_all(checks).await.into_iter().flatten().next()
+    }
+
     /// Returns the facts of a new engine, unless another cluster manages it or that cannot be checked.
     pub(super) async fn unless_managed(
         &self,
@@ -36,6 +65,9 @@ impl Nodes {
         engine: Contact,
         timeout: Duration,
     ) -> Result<Facts, Obstacle> {
+        if let Some(team) = self.team_building_on(&member.endpoint, &engine.facts).await {
+            return Err(Obstacle::Builder(team));
+        }
         // Another check would remove this one's claim.
         let _checking = self.claims.lock(engine.facts.engine_id.clone()).await;
         match engine

@@ -423,7 +423,7 @@ impl Nodes {
             return ControlFlow::Break(());
         }
         // A retry would take the engine as soon as its managers are away for a moment.
-        let is_final = matches!(contacted, Err(Obstacle::Managed(_)));
+        let is_final = matches!(contacted, Err(Obstacle::Managed(_) | Obstacle::Builder(_)));
         let joined = match contacted {
             Ok(facts) => {
                 self.add_engine(&joining, member, facts, BTreeMap::new())

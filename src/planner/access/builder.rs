@@ -5,6 +5,7 @@
 //! **Invariant**: a built image enters the cluster only under a name below the team's.
 
 use api_compat::images::reference::{ImageRef, is_id_prefix};
+use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Endpoint, Grant, Team};
 use flotilla_state::Cluster;
@@ -51,12 +52,7 @@ pub fn check_grants(cluster: &Cluster, team: &Team) -> Result<(), ApiError> {
     let Some(engine) = team.builder() else {
         return Ok(());
     };
-    if is_on_manager(engine) {
-        return Err(unsuitable(
-            engine,
-            "it is on a manager's host, which has the cluster's keys",
-        ));
-    }
+    check_host(engine, &[])?;
     match cluster
         .teams()
         .find(|other| other.name != team.name && other.builder() == Some(engine))
@@ -66,6 +62,52 @@ pub fn check_grants(cluster: &Cluster, team: &Team) -> Result<(), ApiError> {
             &format!("it is the builder of team {}", other.name),
         )),
         None => Ok(()),
+    }
+}
+
+/// Fails if an engine is local, or on the host of one of these managers, which are given as `HOST:PORT`.
+pub fn check_host(engine: &Endpoint, managers: &[String]) -> Result<(), ApiError> {
+    if is_on_manager(engine, managers) {
+        return Err(unsuitable(
+            engine,
+            "it is on a manager's host, which has the cluster's keys",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a warning if a new builder is not empty, and fails if its contents are another team's. `info` is its response to
+/// `GET /info`.
+pub fn check_contents(
+    cluster: &Cluster,
+    team: &Team,
+    engine: &Endpoint,
+    info: &[u8],
+) -> Result<Option<String>, ApiError> {
+    let is_empty = |info: Json<'_>| info.int_of("Images") == 0 && info.int_of("Containers") == 0;
+    if Json::parse(info).is_ok_and(is_empty) {
+        return Ok(None);
+    }
+    let is_this_builder = |grant: &Grant| matches!(grant, Grant::Builder(_)) && team.has(grant);
+    let has_had_it = |team: &Team| team.withdrawn.iter().any(is_this_builder);
+    let is_returned = cluster
+        .team(&team.name)
+        .is_ok_and(|before| has_had_it(before));
+    match cluster
+        .teams()
+        .find(|other| !is_returned && has_had_it(other))
+    {
+        Some(former) => Err(ApiError::conflict(format!(
+            "{} was the builder of team {}, and is not empty: reinstall its host, or at least run `docker system prune \
+             --all --volumes` there",
+            engine.shown(),
+            former.name
+        ))),
+        None => Ok(Some(format!(
+            "the builder {} already has images or containers, and team {} can read them all",
+            engine.shown(),
+            team.name
+        ))),
     }
 }
 
@@ -128,14 +170,21 @@ pub fn name_in_cluster(team: &Team, name: &str) -> Option<ImageRef> {
         .filter(|it| is_in_namespace(team, it))
 }
 
-fn is_on_manager(engine: &Endpoint) -> bool {
+fn is_on_manager(engine: &Endpoint, managers: &[String]) -> bool {
     let host = match engine {
         Endpoint::Unix(_) => return true,
         Endpoint::Tcp { host, .. } => host,
         Endpoint::Ssh { target, .. } => &target.host,
     };
-    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    host.eq_ignore_ascii_case("localhost")
+    let host = host.trim_matches(['[', ']']);
+    let address = host.parse::<std::net::IpAddr>();
+    let managers = managers
+        .iter()
+        .filter_map(|manager| manager.rsplit_once(':'));
+    let mut hosts = managers
+        .map(|(host, _)| host.trim_matches(['[', ']']))
+        .chain(["localhost"]);
+    hosts.any(|other| other.eq_ignore_ascii_case(host))
         || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
 }
 

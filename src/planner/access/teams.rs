@@ -75,10 +75,7 @@ pub fn changed(mut team: Team, request: &TeamRequest) -> Result<Team, ApiError> 
         let removed = team.grants.take(&grant(text)?);
         let missing = || bad(format!("team {} has no grant {text}", team.name));
         let removed = removed.ok_or_else(missing)?;
-        // No object depends on a builder.
-        if !matches!(removed, Grant::Builder(_)) {
-            team.withdrawn.insert(removed);
-        }
+        team.withdrawn.insert(removed);
     }
     for text in &request.add_grants {
         let grant = grant(text)?;

@@ -124,7 +124,14 @@ async fn used(
         .await;
     let spec = match spec.map_err(|error| from_manager(error.into()))? {
         Some(spec) => spec.body,
-        None if team.withdrawn.is_empty() => return Ok(Default::default()),
+        // No container depends on a builder.
+        None if team
+            .withdrawn
+            .iter()
+            .all(|grant| matches!(grant, Grant::Builder(_))) =>
+        {
+            return Ok(Default::default());
+        }
         None => {
             return Err(ApiError::unavailable(format!(
                 "it is not known whether container {} uses a withdrawn grant: try again, or recreate it",

@@ -98,11 +98,12 @@ pub(super) fn find(proxy: &Proxy, name: &str) -> Result<Team, ApiError> {
 
 async fn set(proxy: &Proxy, before: Option<Team>, after: Team, caller: Caller) -> Outcome {
     builder::check_grants(&proxy.manager.cluster(), &after)?;
+    let mut warning = None;
     if let Some(engine) = after
         .builder()
         .filter(|it| before.as_ref().and_then(Team::builder) != Some(it))
     {
-        crate::access::builder::check_new(proxy, &after, engine).await?;
+        warning = crate::access::builder::check_new(proxy, &after, engine).await?;
     }
     let step = TeamStep::Set {
         before: before.map(Box::new),
@@ -114,7 +115,9 @@ async fn set(proxy: &Proxy, before: Option<Team>, after: Team, caller: Caller) -
         .step_team(step, caller.clone())
         .await
         .map_err(from_manager)?;
-    reply::ok_json(&describe(proxy, &after, &caller).await)
+    let mut described = describe(proxy, &after, &caller).await;
+    described.warnings.extend(warning);
+    reply::ok_json(&described)
 }
 
 async fn describe(proxy: &Proxy, team: &Team, caller: &Caller) -> admin_api::Team {

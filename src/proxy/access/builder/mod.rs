@@ -20,7 +20,6 @@ use flotilla_engine::Contact;
 use flotilla_model::{Endpoint, Team};
 use flotilla_planner::access::builder;
 use flotilla_transport::BoxError;
-use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
@@ -71,29 +70,33 @@ pub(crate) async fn handle(proxy: &Arc<Proxy>, team: Arc<Team>, mut exchange: Ex
     }
 }
 
-/// Fails unless an engine is reachable, and is neither a node nor the builder of another team.
+/// Fails unless an engine is reachable, and is neither a node, nor on a manager's host, nor the builder of another team.
+/// Returns a warning about what the team gets with it.
 pub(crate) async fn check_new(
     proxy: &Proxy,
     team: &Team,
     engine: &Endpoint,
-) -> Result<(), ApiError> {
-    let (own, cluster) = (connect(proxy, team).await?, proxy.manager.cluster());
-    let others = cluster
-        .teams()
-        .filter(|it| it.name != team.name && it.builder().is_some());
-    let others =
-        join_all(others.map(|other| async move { (other, connect(proxy, other).await) })).await;
-    let is_same = |contact: &Arc<Contact>| contact.facts.engine_id == own.facts.engine_id;
-    match others
+) -> Result<Option<String>, ApiError> {
+    let managers = proxy
+        .settings
+        .managers
         .iter()
-        .find(|(_, contact)| contact.as_ref().is_ok_and(is_same))
-    {
-        Some((other, _)) => Err(builder::unsuitable(
+        .flat_map(|managers| managers.list());
+    let addresses: Vec<_> = managers.filter_map(|manager| manager.address).collect();
+    builder::check_host(engine, &addresses)?;
+    let contact = connect(proxy, team).await?;
+    let user = proxy
+        .manager
+        .nodes
+        .team_building_on(engine, &contact.facts)
+        .await;
+    if let Some(other) = user.filter(|other| *other != team.name) {
+        return Err(builder::unsuitable(
             engine,
-            &format!("it is the builder of team {}", other.name),
-        )),
-        None => Ok(()),
+            &format!("it is the builder of team {other}"),
+        ));
     }
+    builder::check_contents(&proxy.manager.cluster(), team, engine, &contact.facts.info)
 }
 
 /// Connects to a team's builder. Fails if that has become a node.

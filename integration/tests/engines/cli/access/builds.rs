@@ -35,7 +35,15 @@ fn own_builder(lab: &Lab) -> Result<()> {
         ))
     };
     contains(&grant("shop", 1)?.error_text()?, "it is node")?;
-    grant("shop", 2)?.ok()?;
+    let on_manager = format!("team update shop --allow builder:tcp://{}", shop.address);
+    contains(
+        &cluster.flotilla(&on_manager)?.error_text()?,
+        "a manager's host",
+    )?;
+    contains(&grant("shop", 2)?.stderr, "team shop can read them all")?;
+    let builder = lab.host(2).tcp();
+    let added = cluster.flotilla(&format!("node add {builder}"))?;
+    contains(&added.error_text()?, "it is the builder of team shop")?;
     contains(
         &grant("blog", 2)?.error_text()?,
         "it is the builder of team shop",
@@ -81,5 +89,11 @@ fn own_builder(lab: &Lab) -> Result<()> {
             "{names}"
         );
     }
-    Ok(())
+    cluster
+        .flotilla(&format!("team update shop --allow-rm builder:{builder}"))?
+        .ok()?;
+    contains(
+        &grant("blog", 2)?.error_text()?,
+        "was the builder of team shop",
+    )
 }
