@@ -63,6 +63,9 @@ pub(crate) async fn handle(proxy: &Arc<Proxy>, team: Arc<Team>, mut exchange: Ex
                 None => proxy.execute_in_cluster(exchange).await,
             }
         }
+        Operation::ImageRemove | Operation::ImageTag | Operation::Commit => {
+            names::change_tag(proxy, &team, exchange).await
+        }
         _ => {
             names::resolve(proxy, &team, &mut exchange).await?;
             proxy.execute_in_cluster(exchange).await

@@ -2,6 +2,8 @@
 //!
 //! **Invariant**: the request is checked afterwards like any other, so a replacement grants nothing.
 
+use std::sync::Arc;
+
 use api_compat::images::reference::ImageRef;
 use api_compat::json::edit::{Edit, quote};
 use api_compat::protocol::error::ApiError;
@@ -16,7 +18,9 @@ use http::header::CONTENT_LENGTH;
 use super::{CALL_TIMEOUT, Results, connect};
 use crate::Proxy;
 use crate::access::request::set_query;
+use crate::docker::images::joined;
 use crate::forward::exchange::Exchange;
+use crate::forward::reply::Outcome;
 use crate::forward::with_query;
 
 /// Rewrites the images that a request names.
@@ -52,7 +56,6 @@ pub(super) async fn resolve(
             }
             set_query(exchange, &query)
         }
-        O::ImageRemove => remove(proxy, team, exchange).await,
         O::ImageList => {
             Results::copy_new(proxy, team, &caller).await;
             Ok(())
@@ -125,27 +128,43 @@ async fn in_body(
     Ok(())
 }
 
-/// Removes the name on the builder too. Otherwise its image would be copied again when it is next used.
-async fn remove(proxy: &Proxy, team: &Team, exchange: &mut Exchange) -> Result<(), ApiError> {
+/// Handles a request that moves or removes a tag, and then removes that tag on the builder. Otherwise a removed image would be
+/// copied again when it is next used, and a cached build would not move the tag back.
+pub(super) async fn change_tag(proxy: &Arc<Proxy>, team: &Team, mut exchange: Exchange) -> Outcome {
     Results::copy_new(proxy, team, &exchange.peer.caller).await;
-    let name = exchange.name().to_owned();
-    let copy = name_in_cluster(team, &name).map(|it| it.familiar());
-    let Some(copy) = copy.filter(|copy| proxy.manager.core.image(copy).is_some()) else {
-        return Ok(());
+    resolve(proxy, team, &mut exchange).await?;
+    let is_removal = exchange.route.operation == Operation::ImageRemove;
+    let name = if is_removal {
+        exchange.name().to_owned()
+    } else {
+        let query = exchange.query()?;
+        joined(query.text("repo"), query.text("tag"))
     };
-    if let Ok(builder) = connect(proxy, team).await {
-        for built in [
-            &*name,
-            copy.split_once('/').map_or(&*copy, |(_, rest)| rest),
-        ] {
-            let call = builder
-                .client()
-                .call(EngineCall::delete(Operation::ImageRemove.target(&[built])));
-            // The builder has one of the two names at most.
-            let _ = tokio::time::timeout(CALL_TIMEOUT, call).await;
-        }
+    let id_of = |tag: &str| Some(proxy.manager.core.image(tag)?.id.clone());
+    let copy = name_in_cluster(team, &name).map(|copy| copy.familiar());
+    let Some((before, copy)) = copy.and_then(|copy| Some((id_of(&copy)?, copy))) else {
+        return proxy.execute_in_cluster(exchange).await;
+    };
+    if is_removal {
+        set_name(&mut exchange, copy.clone())?;
     }
-    set_name(exchange, copy)
+    let reply = proxy.execute_in_cluster(exchange).await?;
+    if reply.status().is_success() && (is_removal || id_of(&copy) != Some(before)) {
+        let below_team = copy.split_once('/').map_or(&*copy, |(_, rest)| rest);
+        remove_on_builder(proxy, team, [&name, below_team]).await;
+    }
+    Ok(reply)
+}
+
+async fn remove_on_builder(proxy: &Proxy, team: &Team, names: [&str; 2]) {
+    let Ok(builder) = connect(proxy, team).await else {
+        return;
+    };
+    for name in names {
+        let removal = EngineCall::delete(Operation::ImageRemove.target(&[name]));
+        // The builder usually has only one of the two names.
+        let _ = tokio::time::timeout(CALL_TIMEOUT, builder.client().call(removal)).await;
+    }
 }
 
 /// Replaces the name in the path, which the leader reads if the request is forwarded.

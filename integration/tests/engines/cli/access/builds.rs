@@ -69,6 +69,13 @@ fn own_builder(lab: &Lab) -> Result<()> {
         shop.ok(&format!("{build} -q -t tool ."))?;
         shop.prints("docker run --rm tool cat /version", version)?;
     }
+    // A cached build moves a tag back, and a refused removal leaves the builder alone.
+    shop.ok("docker build -q -t tool .; docker tag app-web shop/tool")?;
+    shop.prints("docker run --rm tool cat /version", "2")?;
+    shop.ok("docker build -q -t tool .")?;
+    shop.prints("docker run --rm tool cat /version", "4")?;
+    shop.fails("docker rmi app-web", "conflict")?;
+    lab.host(2).docker(&["image", "inspect", "app-web"])?;
     shop.ok("docker service create --name tool --stop-grace-period 0s tool")?;
 
     // A name that others use stays theirs.
