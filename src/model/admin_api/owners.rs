@@ -23,6 +23,9 @@ pub struct OwnerRequest {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Assignment {
+    /// The new owner; absent if that is the admins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// The objects that the request has named, such as `volume data`.
     pub objects: Vec<String>,
     /// The team's rules that apply only once a container is recreated.

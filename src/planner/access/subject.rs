@@ -2,7 +2,8 @@
 
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
-use flotilla_model::{Caller, ServiceFile, Team};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Caller, Realm, ServiceFile, Team};
 
 use super::ownership;
 use crate::requests::containers::lookup::resolve;
@@ -72,6 +73,12 @@ pub fn find(
             Some(Subject::new(node.name.as_str(), node.id))
         }
         "image" => {
+            // Some nodes may have an older image under a tag.
+            let recorded =
+                tag_name(reference).and_then(|tag| view.cluster.tag(Realm::DEFAULT, &tag));
+            if let Some(tag) = recorded {
+                return Some(Subject::new(reference, &tag.image));
+            }
             let image = view
                 .inventory
                 .nodes()

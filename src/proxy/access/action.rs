@@ -9,10 +9,16 @@ use api_compat::protocol::route::{Match, Operation};
 use flotilla_planner::access::roles::Permission;
 use flotilla_transport::{Body, full};
 use http::Request;
+use http_body::Body as _;
 
 use crate::Proxy;
 use crate::audit::{Pending, Record};
 use crate::forward::exchange::{Peer, read_body};
+
+/// The field of a connect or a disconnect that names the container.
+const MEMBER_FIELD: &str = "Container";
+/// The longest body of a refused request that is read for its entry.
+const REFUSED_BODY_MAX_BYTES: u64 = 4 << 10;
 
 /// What a request does.
 #[derive(Debug)]
@@ -26,10 +32,12 @@ pub(crate) struct Action<'a> {
     pub(crate) field: Option<&'static str>,
     /// False if only a refusal is recorded.
     pub(crate) is_recorded: bool,
-    /// The operation, if it is one of the Docker API.
+    /// The operation of the Docker API, or one for the same kind of object.
     pub(crate) operation: Option<Operation>,
-    /// The object in the path of such an operation.
-    pub(crate) reference: &'a str,
+    /// The object whose name and ID the entry gets.
+    pub(crate) reference: Cow<'a, str>,
+    /// The container that joins or leaves a network.
+    pub(crate) member: Option<String>,
     /// The part of the body that the entry gets as its details.
     detail: Detail,
     /// The fields of the response that replace the details.
@@ -60,7 +68,8 @@ impl<'a> Action<'a> {
             field: None,
             is_recorded: false,
             operation: None,
-            reference: "",
+            reference: Cow::default(),
+            member: None,
             detail: Detail::Fields(&[]),
             reported_fields: &[],
             details: String::new(),
@@ -76,6 +85,15 @@ impl<'a> Action<'a> {
         Self {
             is_recorded: true,
             ..Self::read(name, permission, object)
+        }
+    }
+
+    /// Returns the action with the name and the ID of its object, which is resolved as for this operation.
+    pub(crate) fn resolved_like(self, operation: Operation) -> Self {
+        Self {
+            operation: Some(operation),
+            reference: self.object.clone(),
+            ..self
         }
     }
 
@@ -113,9 +131,15 @@ impl<'a> Action<'a> {
 
     /// Describes a request of the Docker API.
     pub(crate) fn docker(route: &'a Match, query: Option<&str>) -> Self {
+        let reference = if route.operation == Operation::Commit {
+            let query = Query::parse_lossy(query.unwrap_or_default());
+            Cow::Owned(query.text("container").to_owned())
+        } else {
+            Cow::Borrowed(&*route.name)
+        };
         Self {
             operation: Some(route.operation),
-            reference: &route.name,
+            reference,
             ..Self::of_route(route, query)
         }
     }
@@ -144,8 +168,12 @@ impl<'a> Action<'a> {
         match operation {
             O::ContainerCreate | O::ContainerRename => from_query(&["name"]),
             O::ContainerArchive | O::ContainerExtract => from_query(&["path"]),
-            O::Commit | O::ImageTag | O::ImagePush | O::ImageCreate => {
-                from_query(&["container", "fromImage", "repo", "tag"])
+            O::Commit => Self {
+                reported_fields: &["Id"],
+                ..from_query(&["container", "repo", "tag"])
+            },
+            O::ImageTag | O::ImagePush | O::ImageCreate => {
+                from_query(&["fromImage", "repo", "tag"])
             }
             O::ImageSaveMany => from_query(&["names"]),
             O::Build => from_query(&["t"]),
@@ -154,7 +182,7 @@ impl<'a> Action<'a> {
             | O::ServiceCreate
             | O::SecretCreate
             | O::ConfigCreate => action.naming("Name"),
-            O::NetworkConnect | O::NetworkDisconnect => action.naming("Container"),
+            O::NetworkConnect | O::NetworkDisconnect => action.naming(MEMBER_FIELD),
             O::NodeUpdate => action.detailing(&["Availability"]),
             _ => Self {
                 is_recorded: is_recorded(operation),
@@ -180,14 +208,17 @@ impl<'a> Action<'a> {
             return (Record::default(), outcome);
         }
         let reads_body = self.field.is_some() || self.detail != Detail::Fields(&[]);
-        if reads_body && outcome.is_ok() {
+        let length = request.body().size_hint().exact();
+        let is_short = length.is_some_and(|bytes| bytes <= REFUSED_BODY_MAX_BYTES);
+        if reads_body && (outcome.is_ok() || is_short) {
             let body = read_body(request.body_mut(), proxy.settings.max_body).await;
-            outcome = body.map(|body| {
+            let read = body.map(|body| {
                 if let Ok(json) = Json::parse(&body) {
                     self.read_body(json);
                 }
                 *request.body_mut() = full(body);
             });
+            outcome = outcome.and(read);
         }
         (Pending::start(proxy, &peer.caller, &self), outcome)
     }
@@ -195,6 +226,7 @@ impl<'a> Action<'a> {
     fn read_body(&mut self, body: Json<'_>) {
         if let Some(named) = self.field.and_then(|field| body.get_folded(field)?.str()) {
             self.object = format!("{} {named}", self.object).trim().to_owned().into();
+            self.member = (self.field == Some(MEMBER_FIELD)).then(|| named.into_owned());
         }
         self.details = match self.detail {
             Detail::Fields(fields) => fields_as_text(body, fields),
@@ -208,6 +240,13 @@ impl<'a> Action<'a> {
 
 /// Formats those of the fields that have a value, as in `Role=viewer AddGrants=ports:80,builds`.
 pub(crate) fn fields_as_text(object: Json<'_>, fields: &[&str]) -> String {
+    if object.is_array() {
+        let objects = object.elements().filter(|element| element.is_object());
+        let texts: Vec<_> = objects
+            .map(|object| fields_as_text(object, fields))
+            .collect();
+        return texts.join("; ");
+    }
     let scalar = |value: Json<'_>| {
         value
             .str()

@@ -1,5 +1,6 @@
 //! The permission and the audit entry of each route of the admin API.
 
+use api_compat::protocol::route::Operation::{ConfigInspect, NodeInspect, SecretInspect};
 use api_compat::swarm::file_spec::Kind;
 use flotilla_planner::access::roles::Permission::{
     Administer, Deploy, Discover, Drain, View, ViewCluster,
@@ -45,16 +46,22 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
         O::Plan => Action::read("cluster.plan", Drain, none),
         O::Networks => Action::read("network.check", Drain, none),
         O::Network(network) => Action::read("network.check", Drain, network),
-        O::Update(node) => Action::change("node.update", Drain, node).naming("Availability"),
-        O::Rotate(Kind::Secret, name) => Action::change("secret.rotate", Deploy, name),
-        O::Rotate(Kind::Config, name) => Action::change("config.rotate", Deploy, name),
+        O::Update(node) => Action::change("node.update", Drain, node)
+            .resolved_like(NodeInspect)
+            .naming("Availability"),
+        O::Rotate(Kind::Secret, name) => {
+            Action::change("secret.rotate", Deploy, name).resolved_like(SecretInspect)
+        }
+        O::Rotate(Kind::Config, name) => {
+            Action::change("config.rotate", Deploy, name).resolved_like(ConfigInspect)
+        }
         O::Audit => Action::read("audit.read", Administer, none),
         O::Certificates => Action::read("certificate.list", Administer, none),
         O::Protection(P::Repository) => Action::read("repository.inspect", Administer, none),
         O::Add => change("node.add", none).naming("Name"),
-        O::SetEndpoint(node) => change("node.set_endpoint", node),
-        O::ConfirmLost(node) => change("node.confirm_lost", node),
-        O::Remove(node) => change("node.remove", node),
+        O::SetEndpoint(node) => change("node.set_endpoint", node).resolved_like(NodeInspect),
+        O::ConfirmLost(node) => change("node.confirm_lost", node).resolved_like(NodeInspect),
+        O::Remove(node) => change("node.remove", node).resolved_like(NodeInspect),
         O::Rebalance => change("cluster.rebalance", none),
         O::CollectImages => change("image.collect", none).naming("Node"),
         O::ChangeSettings => change("settings.update", none).detailing_names(),
@@ -71,7 +78,7 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
         O::Sign => change("certificate.create", none)
             .naming("Name")
             .reporting(&["Role", "Team"]),
-        O::Revoke(client) => change("certificate.revoke", client),
+        O::Revoke(client) => change("certificate.revoke", client).reporting(&["Name", "ID"]),
         O::Backup => change("cluster.backup", none),
         O::JoinToken => change("manager.token", none),
         O::RotateKeys => change("cluster.rotate_keys", none),
@@ -82,7 +89,7 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
             .detailing(TEAM_FIELDS),
         O::UpdateTeam(team) => change("team.update", team).detailing(TEAM_FIELDS),
         O::RemoveTeam(team) => change("team.remove", team),
-        O::SetOwner => change("owner.set", none).detailing(&["Team", "Objects"]),
+        O::SetOwner => change("owner.set", none).reporting(&["Team", "Objects"]),
         O::Users => Action::read("user.list", Administer, none),
         O::SetUser => change("user.add", none)
             .naming("Name")

@@ -61,7 +61,7 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
         }
     }
     record_volumes(proxy, unrecorded, &caller).await?;
-    let step = TeamStep::Assign(team.map(|team| team.name), objects.clone());
+    let step = TeamStep::Assign(owner.cloned(), objects.clone());
     let core = &proxy.manager.core;
     core.step_team(step, caller).await.map_err(from_manager)?;
     let cluster = proxy.manager.cluster();
@@ -70,7 +70,11 @@ pub(super) async fn set(proxy: &Proxy, request: OwnerRequest, caller: Caller) ->
         .filter_map(|it| cluster.describe(it))
         .collect();
     let objects = described.into_iter().collect();
-    reply::ok_json(&Assignment { objects, warnings })
+    reply::ok_json(&Assignment {
+        team: owner.map(ToString::to_string),
+        objects,
+        warnings,
+    })
 }
 
 /// Returns those of the objects that are volumes which only their engines know.

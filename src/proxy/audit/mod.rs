@@ -29,7 +29,7 @@ use files::Files;
 use queue::Queue;
 
 pub(crate) use query::{PEER_PATH, read_all, read_for_peer};
-pub(crate) use record::{Pending, Record, record_refusal};
+pub(crate) use record::{Pending, Record, record_built_image, record_refusal};
 
 /// The longest time for which an entry stays in memory.
 const FLUSH_DELAY: Duration = Duration::from_secs(1);

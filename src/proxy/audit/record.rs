@@ -66,10 +66,19 @@ impl Pending {
                 .filter(|_| action.is_recorded)
                 .and_then(|operation| {
                     let find =
-                        |view: &View<'_>| subject::find(view, caller, operation, action.reference);
+                        |view: &View<'_>| subject::find(view, caller, operation, &action.reference);
                     proxy.manager.view(find)
                 });
             let Subject { name, id } = subject.unwrap_or_default();
+            let member = action.member.as_ref().and_then(|member| {
+                proxy
+                    .manager
+                    .view(|view| subject::find(view, caller, Operation::ContainerInspect, member))
+            });
+            let details = match member {
+                Some(member) => format!("Container={} ContainerID={}", member.name, member.id),
+                None => action.details.chars().take(DETAILS_MAX).collect(),
+            };
             let creates = action.operation.filter(|it| subject::is_create(*it));
             Box::new(Self {
                 log: Arc::clone(log),
@@ -77,7 +86,7 @@ impl Pending {
                     request,
                     object_name: name,
                     object_id: id,
-                    details: action.details.chars().take(DETAILS_MAX).collect(),
+                    details,
                 },
                 is_wanted: action.is_recorded,
                 reported_fields: action.reported_fields,
@@ -107,7 +116,8 @@ impl Pending {
             return;
         }
         if !self.reported_fields.is_empty() {
-            entry.details = shortened(&fields_as_text(response, self.reported_fields));
+            let reported = fields_as_text(response, self.reported_fields);
+            entry.details = reported.chars().take(DETAILS_MAX).collect();
         }
         let Some(id) = text("Id") else { return };
         if entry.request.object.is_empty() || entry.request.action == "exec.create" {
@@ -179,6 +189,13 @@ pub(crate) fn record_refusal(
         &Action::read(action, Permission::Administer, ""),
     )
     .finish_with(Err(error));
+}
+
+/// Records that an image from a team's builder has entered the cluster. BuildKit's own requests name no image.
+pub(crate) fn record_built_image(proxy: &Proxy, caller: &Caller, tag: &str) {
+    let action = Action::change("image.built", Permission::Deploy, tag);
+    let action = action.resolved_like(Operation::ImageInspect);
+    Pending::start(proxy, caller, &action).finish_with(Ok(()));
 }
 
 /// Returns an entry about the log itself.

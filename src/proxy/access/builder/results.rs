@@ -231,7 +231,9 @@ async fn copy(
     images
         .import((builder.client(), &name), &host, &tag, caller)
         .await
-        .map_err(from_manager)
+        .map_err(from_manager)?;
+    crate::audit::record_built_image(proxy, caller, &tag);
+    Ok(())
 }
 
 async fn tags(builder: &Contact) -> Result<Tags, ApiError> {

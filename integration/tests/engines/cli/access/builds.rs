@@ -57,6 +57,7 @@ fn own_builder(lab: &Lab) -> Result<()> {
     // An admin's container inherits the project's label from the image.
     let image = shop.ok("docker inspect -f {{.Image}} app-web-1")?;
     cluster.ok(&format!("create {image}"))?;
+    contains(&cluster.flotilla("audit")?.ok()?, "image.built")?;
     shop.ok("docker compose -p app up -d --force-recreate")?;
     let id = shop.ok("docker ps -q")?;
     shop.ok("docker compose -p app up -d")?;

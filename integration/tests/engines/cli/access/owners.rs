@@ -408,8 +408,20 @@ fn renewal(lab: &Lab) -> Result<()> {
     shop.ok(&format!("docker rm {}", &id[..5]))?;
     contains(&renew("--role viewer")?, "shop-ci (role viewer, team shop)")?;
     flotilla_fails(&cluster, "client-cert shop-ci --force", "different roles")?;
+    shop.fails("flotilla team update shop --allow builds", "not allowed")?;
+    let tool = cluster.ok("create --name tool busybox")?;
+    let image = cluster.ok(&format!("commit {}", &tool[..12]))?;
+    cluster.ok("network create --label com.docker.compose.project=app front")?;
+    cluster.flotilla("owner set shop project/app")?.ok()?;
+    cluster.ok(&format!("network connect front {}", &tool[..12]))?;
+    cluster.flotilla("client-cert revoke shop-ci")?.ok()?;
     let log = cluster.flotilla("audit")?.ok()?;
     for entry in [
+        "shop AddGrants=builds".to_owned(),
+        format!("Id={image}"),
+        "Team=shop Objects=network front".to_owned(),
+        format!("Container=tool ContainerID={tool}"),
+        "; Name=shop-ci ID=".to_owned(),
         "shop AddGrants=image:busybox".to_owned(),
         "shop-ci Role=viewer Team=shop".to_owned(),
         format!("web {}", &id[..12]),
