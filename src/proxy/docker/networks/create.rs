@@ -42,7 +42,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let is_overlay = names_overlay_driver(&body)
         || Create::read(&body)
             .is_ok_and(|create| manager.view(|view| driver::is_overlay(view, &create, &body)));
-    if let Some(host) = alone.filter(|_| !is_overlay) {
+    let may_be_handed_over = manager.cluster().teams().next().is_some()
+        && Create::read(&body).is_ok_and(|create| !create.is_config);
+    if let Some(host) = alone.filter(|_| !is_overlay && !may_be_handed_over) {
         let exchange = exchange.with_body(body);
         let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
         let reply = forward(&host, &target, exchange).await?;
