@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use api_compat::images::reference::ImageRef;
 use flotilla_model::{NodeId, Service, ServiceId};
+use flotilla_planner::access::builder::check_implicit_pull;
 use flotilla_planner::access::images::is_used_by_others;
 use flotilla_planner::scheduler::Waiting;
 use flotilla_runtime::clock;
@@ -107,7 +108,9 @@ impl Services {
             return;
         };
         let is_shared = |team| self.core.view(|view| is_used_by_others(view, team, tag));
-        if waiting.team.as_deref().is_some_and(is_shared) {
+        if let Some(team) = waiting.team.as_deref()
+            && (is_shared(team) || check_implicit_pull(team, tag).is_err())
+        {
             return;
         }
         let cluster = term.log.expected();

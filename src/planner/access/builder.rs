@@ -170,6 +170,22 @@ pub fn name_in_cluster(team: &Team, name: &str) -> Option<ImageRef> {
         .filter(|it| is_in_namespace(team, it))
 }
 
+/// Fails if the cluster must not look for an image in a registry by itself. The cluster chooses the names of built images,
+/// and on Docker Hub anybody may have the team's name.
+pub fn check_implicit_pull(team: &Team, name: &str) -> Result<(), ApiError> {
+    let is_built = |image: ImageRef| image.digest.is_none() && is_in_namespace(team, &image);
+    let mut grants = team.grants.iter().chain(&team.withdrawn);
+    if grants.any(|grant| matches!(grant, Grant::Builder(_)))
+        && ImageRef::parse(name).is_ok_and(is_built)
+    {
+        return Err(ApiError::not_found(format!(
+            "No such image: {name} (images below {}/ come from the team's builder: build it, or run `docker pull`)",
+            team.name
+        )));
+    }
+    Ok(())
+}
+
 fn is_on_manager(engine: &Endpoint, managers: &[String]) -> bool {
     let host = match engine {
         Endpoint::Unix(_) => return true,
@@ -191,6 +207,22 @@ fn is_on_manager(engine: &Endpoint, managers: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_built_name_is_not_looked_up_in_a_registry() {
+        let mut team = Team::new("shop".parse().unwrap());
+        assert!(check_implicit_pull(&team, "shop/web").is_ok());
+        team.grants.insert("builder:ssh://build1".parse().unwrap());
+        let pinned = format!("shop/web@sha256:{}", "0".repeat(64));
+        for (name, expected) in [
+            ("shop/web", false),
+            ("docker.io/shop/web:1", false),
+            ("nginx", true),
+            (&pinned, true),
+        ] {
+            assert_eq!(check_implicit_pull(&team, name).is_ok(), expected, "{name}");
+        }
+    }
 
     #[test]
     fn built_images_are_named_below_the_team() {

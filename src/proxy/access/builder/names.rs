@@ -90,7 +90,11 @@ pub(super) async fn copy_of(
             && failures.unknown.is_none()
             && let Ok(builder) = connect(proxy, team).await
         {
-            Results::copy_all(proxy, team, caller, &builder, &[name.to_owned()]).await?;
+            for built in [name, without_team(&tag)] {
+                if core.image(&tag).is_none() {
+                    Results::copy_all(proxy, team, caller, &builder, &[built.to_owned()]).await?;
+                }
+            }
         }
     }
     let is_renamed = copy.familiar_name() != given.familiar_name() && core.image(&tag).is_some();
@@ -150,8 +154,7 @@ pub(super) async fn change_tag(proxy: &Arc<Proxy>, team: &Team, mut exchange: Ex
     }
     let reply = proxy.execute_in_cluster(exchange).await?;
     if reply.status().is_success() && (is_removal || id_of(&copy) != Some(before)) {
-        let below_team = copy.split_once('/').map_or(&*copy, |(_, rest)| rest);
-        remove_on_builder(proxy, team, [&name, below_team]).await;
+        remove_on_builder(proxy, team, [&name, without_team(&copy)]).await;
     }
     Ok(reply)
 }
@@ -165,6 +168,11 @@ async fn remove_on_builder(proxy: &Proxy, team: &Team, names: [&str; 2]) {
         // The builder usually has only one of the two names.
         let _ = tokio::time::timeout(CALL_TIMEOUT, builder.client().call(removal)).await;
     }
+}
+
+/// Returns `web:1` for `shop/web:1`.
+fn without_team(copy: &str) -> &str {
+    copy.split_once('/').map_or(copy, |(_, rest)| rest)
 }
 
 /// Replaces the name in the path, which the leader reads if the request is forwarded.

@@ -11,6 +11,7 @@ use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
+use flotilla_planner::access::builder::check_implicit_pull;
 use flotilla_planner::view::Image;
 use http::StatusCode;
 
@@ -25,6 +26,10 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Queries the registry through the nodes, falling back to the cluster's images.
 pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let name = exchange.name().to_owned();
+    // Clients pin a service's image to the digest in the response.
+    for team in proxy.manager.cluster().teams() {
+        check_implicit_pull(team, &name)?;
+    }
     let result = any_node::query_registry(proxy, exchange).await;
     let unreached = match &result {
         Ok(reply) => reply.status().is_server_error(),

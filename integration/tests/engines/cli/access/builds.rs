@@ -78,6 +78,12 @@ fn own_builder(lab: &Lab) -> Result<()> {
     shop.fails("docker rmi app-web", "conflict")?;
     lab.host(2).docker(&["image", "inspect", "app-web"])?;
     shop.ok("docker service create --name tool --stop-grace-period 0s tool")?;
+    shop.gets(
+        "GET /distribution/tool/json",
+        "",
+        404,
+        "from the team's builder",
+    )?;
 
     // A name that others use stays theirs.
     shop.ok("docker build -q -t busybox -t blog/app .")?;
