@@ -184,6 +184,13 @@ pub fn check_stored_spec(
     }
 }
 
+/// Returns true if a service already has this image, and not through a withdrawn grant. An admin may have handed it over.
+pub fn may_keep_image(view: &View<'_>, team: &Team, service: &Service, image: &str) -> bool {
+    let spec = service.spec.read();
+    spec.is_ok_and(|spec| spec.task.container.image == image)
+        && used_by_image(view, team, image).is_none()
+}
+
 /// Returns the withdrawn grant that allowed an image's name, or one of the names of the image with this ID.
 fn used_by_image(view: &View<'_>, team: &Team, reference: &str) -> Option<Grant> {
     if team.withdrawn.is_empty() || images::may_use(view, team, reference) {

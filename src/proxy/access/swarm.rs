@@ -5,7 +5,7 @@ use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::ServiceSpec;
-use flotilla_model::{ClientRole, Team};
+use flotilla_model::{ClientRole, Service, Team};
 use flotilla_planner::access::images::{in_allowed_registry, may_use};
 use flotilla_planner::access::{objects, operator, ownership, service, withdrawn};
 use flotilla_planner::view::View;
@@ -34,7 +34,7 @@ pub(super) async fn service(
 ) -> Result<(), ApiError> {
     let operation = exchange.route.operation;
     if operation == Operation::ServiceCreate {
-        return judge_spec(proxy, team, exchange).await;
+        return judge_spec(proxy, team, None, exchange).await;
     }
     let found = ownership::service(&proxy.manager.cluster(), team, exchange.name())?.clone();
     exchange.route.name = found.id.to_string();
@@ -47,7 +47,7 @@ pub(super) async fn service(
             None => Ok(()),
         },
         Operation::ServiceUpdate if exchange.peer.caller.role == ClientRole::Deployer => {
-            judge_spec(proxy, team, exchange).await
+            judge_spec(proxy, team, Some(&found), exchange).await
         }
         Operation::ServiceUpdate if !team.withdrawn.is_empty() => proxy
             .manager
@@ -56,7 +56,12 @@ pub(super) async fn service(
     }
 }
 
-async fn judge_spec(proxy: &Proxy, team: &Team, exchange: &mut Exchange) -> Result<(), ApiError> {
+async fn judge_spec(
+    proxy: &Proxy,
+    team: &Team,
+    before: Option<&Service>,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
     let body = exchange.read_body().await?;
     let text = std::str::from_utf8(&body)
         .map_err(|_| ApiError::bad_parameter("invalid JSON: it is not UTF-8"))?;
@@ -65,7 +70,11 @@ async fn judge_spec(proxy: &Proxy, team: &Team, exchange: &mut Exchange) -> Resu
         .manager
         .view(|view| service::judge(view, team, text))?;
     let image = ServiceSpec::parse(&text)?.task.container.image;
-    if !proxy.manager.view(|view| may_use(view, team, &image)) {
+    let is_allowed = proxy.manager.view(|view| {
+        may_use(view, team, &image)
+            || before.is_some_and(|service| withdrawn::may_keep_image(view, team, service, &image))
+    });
+    if !is_allowed {
         let name = in_allowed_registry(team, &image)?;
         if api_compat::images::reference::is_id_prefix(&image) {
             return Err(crate::forward::reply::no_such_image(&image));

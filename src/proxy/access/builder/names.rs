@@ -8,10 +8,12 @@ use api_compat::images::reference::ImageRef;
 use api_compat::json::edit::{Edit, quote};
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
+use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_engine::EngineCall;
 use flotilla_model::{Caller, Team};
 use flotilla_planner::access::builder::name_in_cluster;
 use flotilla_planner::access::images::may_use;
+use flotilla_planner::access::ownership;
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 
@@ -115,6 +117,11 @@ async fn in_body(
 ) -> Result<(), ApiError> {
     let body = exchange.read_body().await?;
     *exchange.request.body_mut() = full(body.clone());
+    if exchange.route.operation == Operation::ServiceUpdate
+        && keeps_tasks(proxy, team, exchange.name(), &body)
+    {
+        return Ok(());
+    }
     // The handler reports a body that cannot be read.
     let Ok(mut edit) = Edit::new(&body) else {
         return Ok(());
@@ -130,6 +137,15 @@ async fn in_body(
         *exchange.request.body_mut() = full(edit.finish());
     }
     Ok(())
+}
+
+/// Returns true for an update such as a scaling. It must neither change the service's image nor depend on the builder.
+fn keeps_tasks(proxy: &Proxy, team: &Team, reference: &str, spec: &[u8]) -> bool {
+    let cluster = proxy.manager.cluster();
+    let current =
+        ownership::service(&cluster, team, reference).and_then(|service| service.spec.read());
+    let wanted = ServiceSpec::parse(&String::from_utf8_lossy(spec));
+    matches!((current, wanted), (Ok(current), Ok(wanted)) if !current.is_replaced_by(&wanted))
 }
 
 /// Handles a request that moves or removes a tag, and then removes that tag on the builder. Otherwise a removed image would be

@@ -85,6 +85,16 @@ fn own_builder(lab: &Lab) -> Result<()> {
         "from the team's builder",
     )?;
 
+    // A service that is handed over keeps its image when it is scaled.
+    cluster.ok("tag busybox admins:1")?;
+    cluster.ok("service create -d --name gift --no-resolve-image --replicas 0 admins:1")?;
+    cluster.flotilla("owner set shop service/gift")?.ok()?;
+    shop.ok("docker build -q -t admins:1 .; docker service scale -d gift=0")?;
+    shop.prints(
+        "docker service ls -f name=gift --format {{.Image}}",
+        "admins:1",
+    )?;
+
     // A name that others use stays theirs.
     shop.ok("docker build -q -t busybox -t blog/app .")?;
     shop.prints("docker run --rm busybox cat /version", "4")?;
