@@ -32,8 +32,15 @@ use crate::forward::reply::from_manager;
 /// The time for which a builder that has failed delays no further request.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(30);
 
-/// The IDs of a builder's images, by tag.
-type Tags = BTreeMap<String, String>;
+/// A builder's images, by tag.
+type Tags = BTreeMap<String, BuiltImage>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct BuiltImage {
+    id: String,
+    /// The build time in Unix seconds. Unlike the ID, it is the same in every image store.
+    created: i64,
+}
 
 /// The builders whose results this manager has yet to copy, by team.
 #[derive(Debug, Default)]
@@ -45,6 +52,9 @@ struct Watch {
     builder: Arc<Contact>,
     /// The tags that need no copy.
     known: Tags,
+    /// Those of them that name another image in the cluster, each with the time at which it was last set. A cached build
+    /// changes only that time.
+    diverged: BTreeMap<String, Option<String>>,
     /// Each open build has a clone.
     builds: Arc<()>,
     /// The builder's last failure, and the time until which it is not contacted again.
@@ -88,12 +98,14 @@ impl Results {
                     endpoint,
                     builder,
                     known,
+                    diverged: BTreeMap::new(),
                     builds: Arc::default(),
                     outage: None,
                 })
             }
         };
         (watch.builder, watch.outage) = (Arc::clone(&builder), None);
+        watch.note_diverged(proxy, team).await?;
         Ok(Build {
             builder,
             open: Some(Arc::clone(&watch.builds)),
@@ -118,15 +130,17 @@ impl Results {
                 return failures;
             }
         };
-        watch.known.retain(|name, id| listed.get(name) == Some(id));
-        for (name, id) in listed {
+        watch
+            .known
+            .retain(|name, image| listed.get(name) == Some(image));
+        for (name, image) in listed {
             let Some(tag) =
                 name_in_cluster(team, &name).filter(|_| !watch.known.contains_key(&name))
             else {
                 continue;
             };
             match copy(proxy, team, caller, &watch.builder, &name).await {
-                Ok(()) => drop(watch.known.insert(name, id)),
+                Ok(()) => drop(watch.known.insert(name, image)),
                 Err(error) => drop(failures.images.insert(tag.familiar(), error)),
             }
         }
@@ -146,12 +160,7 @@ impl Results {
     ) -> Result<(), ApiError> {
         let _turn = proxy.built.of(team).lock_owned().await;
         for name in names {
-            let Some(image) = get(builder, Operation::ImageInspect.target(&[name])).await? else {
-                continue;
-            };
-            let tagged = Json::parse(&image)
-                .ok()
-                .and_then(|it| it.at(&["Metadata", "LastTagTime"])?.str());
+            let tagged = last_tag_time(builder, name).await?;
             // A base image that the builder has pulled has Go's zero time.
             if tagged.is_some_and(|time| !time.starts_with("0001-")) {
                 copy(proxy, team, caller, builder, name).await?;
@@ -166,6 +175,31 @@ impl Results {
 }
 
 impl Watch {
+    async fn note_diverged(&mut self, proxy: &Proxy, team: &Team) -> Result<(), ApiError> {
+        for (name, image) in &self.known {
+            let copy = name_in_cluster(team, name)
+                .and_then(|tag| proxy.manager.core.image(&tag.familiar()));
+            if copy.is_some_and(|copy| copy.created != image.created)
+                && !self.diverged.contains_key(name)
+            {
+                let tagged = last_tag_time(&self.builder, name).await?;
+                self.diverged.insert(name.clone(), tagged);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the builder's tags, and marks the diverged ones for a copy if they were set again.
+    async fn refresh(&mut self) -> Result<Tags, ApiError> {
+        for (name, tagged) in self.diverged.clone() {
+            if last_tag_time(&self.builder, &name).await? != tagged {
+                self.known.remove(&name);
+                self.diverged.remove(&name);
+            }
+        }
+        tags(&self.builder).await
+    }
+
     async fn list(&mut self, team: &Team) -> Result<Tags, ApiError> {
         if let Some((error, _)) = self
             .outage
@@ -174,7 +208,7 @@ impl Watch {
         {
             return Err(error.clone());
         }
-        tags(&self.builder).await.map_err(|mut error| {
+        self.refresh().await.map_err(|mut error| {
             error.message += &format!(
                 ". The last build may have replaced this image: wait for the builder, or have an admin withdraw it with \
                  `flotilla team update {} --allow-rm builder:{}`",
@@ -246,13 +280,21 @@ async fn tags(builder: &Contact) -> Result<Tags, ApiError> {
             .get("RepoTags")
             .into_iter()
             .flat_map(|it| it.elements());
-        tags.extend(
-            names.filter_map(|name| {
-                Some((name.str()?.into_owned(), image.text_of("Id").into_owned()))
-            }),
-        );
+        let built = BuiltImage {
+            id: image.text_of("Id").into_owned(),
+            created: image.int_of("Created"),
+        };
+        tags.extend(names.filter_map(|name| Some((name.str()?.into_owned(), built.clone()))));
     }
     Ok(tags)
+}
+
+async fn last_tag_time(builder: &Contact, name: &str) -> Result<Option<String>, ApiError> {
+    let image = get(builder, Operation::ImageInspect.target(&[name])).await?;
+    Ok(image.and_then(|image| {
+        let time = Json::parse(&image).ok()?.at(&["Metadata", "LastTagTime"])?;
+        Some(time.str()?.into_owned())
+    }))
 }
 
 /// Returns `None` if the builder does not have the object.

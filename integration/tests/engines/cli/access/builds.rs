@@ -75,6 +75,9 @@ fn own_builder(lab: &Lab) -> Result<()> {
     shop.prints("docker run --rm tool cat /version", "2")?;
     shop.ok("docker build -q -t tool .")?;
     shop.prints("docker run --rm tool cat /version", "4")?;
+    cluster.ok("tag busybox shop/tool")?;
+    shop.ok("docker build -q -t tool .")?;
+    shop.prints("docker run --rm tool cat /version", "4")?;
     shop.fails("docker rmi app-web", "conflict")?;
     lab.host(2).docker(&["image", "inspect", "app-web"])?;
     shop.ok("docker service create --name tool --stop-grace-period 0s tool")?;
