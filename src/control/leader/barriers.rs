@@ -42,6 +42,7 @@ impl Core {
         let unschedulable = term.unschedulable.lock();
         let mut backlogs = term.backlogs.lock();
         let progress = Progress {
+            term_age: &|| flotilla_runtime::clock::instant().duration_since(term.began),
             is_busy: &|request| term.busy.contains(&request),
             was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
             lacks_capacity: &|service, task| {

@@ -172,6 +172,8 @@ pub struct Progress<'a> {
     pub in_use: &'a BTreeSet<ContainerId>,
     /// Tags that may still point at their former images on some nodes.
     pub stale_tags: &'a BTreeSet<StaleTag>,
+    /// Returns how long this manager has been the leader.
+    pub term_age: &'a dyn Fn() -> Duration,
 }
 
 /// Returns the actions for one object. Omits jobs for unreachable nodes, whose objects are reconciled when they return.

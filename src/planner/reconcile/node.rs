@@ -63,7 +63,7 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         actions.extend(replaced::retention(view, id));
         actions.extend(network::orphans(view, id));
         actions.extend(volume::confirmation(view, id));
-        actions.extend(stray_volume::actions(view, known));
+        actions.extend(stray_volume::actions(view, progress, known));
         actions.extend(task_files::leftovers(view, id));
         actions.extend(image::untagging(view, progress, id));
     }

@@ -8,7 +8,7 @@ use flotilla_state::{Cluster, Command, VolumeWatch, deferred, stray_volumes};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 
-use super::{Action, Job, is_late_create};
+use super::{Action, Job, Progress, is_late_create};
 use crate::view::View;
 
 /// How long an engine that is up may still process a request that the manager has abandoned.
@@ -28,17 +28,25 @@ pub enum StrayVerdict {
 }
 
 /// Returns the actions for the watched volumes of a ready node.
-pub(super) fn actions(view: &View<'_>, node: &Node) -> Vec<Action> {
+pub(super) fn actions(view: &View<'_>, progress: &Progress<'_>, node: &Node) -> Vec<Action> {
     let watched = stray_volumes::watched_volumes_on(view.cluster, node.id);
     watched
-        .filter_map(|(name, watch)| action(view, node, name, watch))
+        .filter_map(|(name, watch)| action(view, progress, node, name, watch))
         .collect()
 }
 
-fn action(view: &View<'_>, known: &Node, name: &str, watch: VolumeWatch) -> Option<Action> {
+fn action(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    known: &Node,
+    name: &str,
+    watch: VolumeWatch,
+) -> Option<Action> {
     let node = known.id;
     let listed = &view.inventory.node(node)?.volumes;
-    let has_expired = view.now.duration_since(watch.abandoned.max(known.since)) >= WATCH_PERIOD;
+    // Nobody watches while there is no leader, and a new one's clock may be ahead.
+    let has_expired = view.now.duration_since(watch.abandoned.max(known.since)) >= WATCH_PERIOD
+        && (progress.term_age)() >= WATCH_PERIOD.unsigned_abs();
     if !listed.has(name) || !stray_volumes::is_stray_volume(view.cluster, node, name) {
         return has_expired.then(|| {
             Action::Commit(Command::UnwatchVolume {

@@ -204,6 +204,7 @@ impl World {
 
     fn actions(&self, key: Key) -> Vec<Action> {
         let progress = Progress {
+            term_age: &|| std::time::Duration::MAX,
             is_busy: &|request| self.busy.contains(&request),
             was_tried: &|_, job| self.tried.contains(job),
             lacks_capacity: &|_, _| false,

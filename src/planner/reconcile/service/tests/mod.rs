@@ -181,6 +181,7 @@ impl World {
 
     fn actions(&self) -> Vec<Action> {
         let progress = Progress {
+            term_age: &|| std::time::Duration::MAX,
             is_busy: &|_| false,
             was_tried: &|_, _| false,
             lacks_capacity: &|_, task| self.unschedulable.contains(&task),
