@@ -120,15 +120,25 @@ impl Containers {
         created.ok_or_else(|| self.timeout_if_undecided(input, error))
     }
 
-    /// Turns a name conflict into a timeout if the name is reserved by an earlier attempt whose node is unresponsive.
+    /// Turns a name conflict into a timeout if an earlier attempt has the name on a node that is unresponsive, by its
+    /// reservation or by a late container that could not be removed.
     fn timeout_if_undecided(&self, input: &CreateInput<'_>, error: Error) -> Error {
-        let Error::NameInUse { name, holder: None } = &error else {
+        let Error::NameInUse { name, holder } = &error else {
             return error;
         };
         let cluster = self.core.cluster();
-        let placement = cluster.placement_named(Realm::DEFAULT, name);
-        let own = placement.filter(|own| is_attempt_of(input.request, own.request));
-        let host = own.and_then(|own| self.core.fleet.host(&own.node));
+        let attempt = match holder {
+            Some(id) => {
+                let container = self.core.fleet.inventory.get(id);
+                container.and_then(|container| Some((container.request?, container.host.id)))
+            }
+            None => {
+                let placement = cluster.placement_named(Realm::DEFAULT, name);
+                placement.map(|placement| (placement.request, placement.node))
+            }
+        };
+        let own = attempt.filter(|(request, _)| is_attempt_of(input.request, *request));
+        let host = own.and_then(|(_, node)| self.core.fleet.host(&node));
         host.map_or(error, |host| host.timeout_error(OUTCOME_TIMEOUT).into())
     }
 
