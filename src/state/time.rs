@@ -92,7 +92,13 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
     edit_all(&mut cluster.replaced, |it| {
         it.since.iter_mut().for_each(shift)
     });
-    edit_all(&mut cluster.watched_volumes, |it| shift(&mut it.abandoned));
+    edit_all(&mut cluster.watched_volumes, |watch| {
+        // It is a lower bound, and the last leader's time is known only up to its last command.
+        if by.is_negative() {
+            shift(&mut watch.reserved);
+        }
+        shift(&mut watch.abandoned);
+    });
     edit_all(&mut cluster.removed_services, shift);
     edit_all(&mut cluster.removed_files, shift);
     // One prune marks data, and the next one deletes it.

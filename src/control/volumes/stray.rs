@@ -34,7 +34,12 @@ impl Volumes {
             return Ok(());
         };
         let usage = host.within(USAGE_TIMEOUT, host.volume_usage()).await?;
-        match stray_verdict(&usage, name, watch.reserved) {
+        match stray_verdict(
+            &usage,
+            name,
+            watch.reserved,
+            host.observed().clock_ahead_seconds,
+        ) {
             StrayVerdict::Gone => {
                 host.reread(ListKind::Volumes).await;
                 Ok(())

@@ -13,6 +13,8 @@ use crate::view::View;
 
 /// How long an engine that is up may still process a request that the manager has abandoned.
 const WATCH_PERIOD: SignedDuration = SignedDuration::from_mins(10);
+/// The error of a measured difference between an engine's clock and the manager's.
+const CLOCK_ERROR_SECONDS: i64 = 5;
 
 /// What to do with a stray volume, according to its engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,8 +132,13 @@ struct Usage {
 }
 
 /// Judges a stray volume by the engine's response to `GET /system/df`. `reserved` is the time at which the abandoned
-/// create reserved it.
-pub fn stray_verdict(disk_usage: &[u8], name: &str, reserved: Timestamp) -> StrayVerdict {
+/// create reserved it, by the manager's clock.
+pub fn stray_verdict(
+    disk_usage: &[u8],
+    name: &str,
+    reserved: Timestamp,
+    engine_ahead_seconds: i64,
+) -> StrayVerdict {
     let Ok(usage) = serde_json::from_slice::<DiskUsage>(disk_usage) else {
         return StrayVerdict::Keep;
     };
@@ -143,7 +150,13 @@ pub fn stray_verdict(disk_usage: &[u8], name: &str, reserved: Timestamp) -> Stra
     let created = volume
         .created_at
         .and_then(|at| at.parse::<Timestamp>().ok());
-    let is_new = created.is_some_and(|at| at.as_second() >= reserved.as_second());
+    let offset = match engine_ahead_seconds {
+        // The manager's clock may have been set back since the reservation.
+        0.. => 0,
+        behind => behind.saturating_sub(CLOCK_ERROR_SECONDS),
+    };
+    let is_new =
+        created.is_some_and(|at| at.as_second() >= reserved.as_second().saturating_add(offset));
     match volume.usage_data.filter(|usage| is_new && usage.size == 0) {
         Some(Usage { ref_count: 0, .. }) => StrayVerdict::Remove,
         Some(Usage { ref_count: 1.., .. }) => StrayVerdict::InUse,
@@ -161,7 +174,7 @@ mod tests {
     #[test]
     fn only_a_new_empty_unused_volume_is_removed() {
         let reserved: Timestamp = "2026-01-01T12:00:00.7Z".parse().expect("a time");
-        let verdict = |body: &str| stray_verdict(body.as_bytes(), "data", reserved);
+        let verdict = |body: &str| stray_verdict(body.as_bytes(), "data", reserved, 0);
         for (created, size, users, expected) in [
             ("2026-01-01T12:00:00Z", 0, 0, Remove),
             ("2026-01-01T13:00:09+01:00", 0, 0, Remove),
