@@ -273,6 +273,7 @@ impl Client {
             task.is_barred = spec
                 .as_ref()
                 .is_some_and(|spec| is_barred(&seen, team, spec));
+            task.restart = spec.as_ref().map(|spec| spec.task.restart.clone());
             task.ports = spec.map(|spec| spec.ports).unwrap_or_default();
         }
         // Simulated time does not pass during a commit, so a task and its successor can have the same age.
@@ -334,6 +335,7 @@ fn read_task(
         is_current: current.contains(&id),
         cpu_nanos: reserved["NanoCPUs"].as_u64().unwrap_or_default(),
         ports: Vec::new(),
+        restart: None,
         is_barred: false,
         id,
         slot: match global.contains(&service) {

@@ -146,8 +146,16 @@ fn after_end(
         // The cluster stopped the task in order to replace it.
         return Some((None, last.attempts));
     }
-    let policy = &context.spec.task.restart;
-    let restarts = match condition(context) {
+    // A slot that a paused update has not reached keeps its restart policy too.
+    let previous = context
+        .service
+        .fallback()
+        .filter(|previous| previous.version == last.spec_version);
+    let previous = previous.and_then(|previous| previous.read().ok());
+    let policy = previous
+        .as_ref()
+        .map_or(&context.spec.task.restart, |spec| &spec.task.restart);
+    let restarts = match condition(context, policy) {
         RestartCondition::None => false,
         RestartCondition::OnFailure => last.state != TaskState::Complete,
         RestartCondition::Any => true,
@@ -177,8 +185,8 @@ fn after_end(
 }
 
 /// Returns the effective restart condition. A completed job is never restarted.
-fn condition(context: &ServiceContext<'_>) -> RestartCondition {
-    let condition = context.spec.task.restart.condition;
+fn condition(context: &ServiceContext<'_>, policy: &RestartPolicy) -> RestartCondition {
+    let condition = policy.condition;
     match context.spec.mode.is_job() && condition == RestartCondition::Any {
         true => RestartCondition::OnFailure,
         false => condition,

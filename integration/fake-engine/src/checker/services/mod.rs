@@ -91,6 +91,8 @@ pub struct Task {
     pub cpu_nanos: u64,
     /// The ports that its own spec publishes.
     pub ports: Vec<PortConfig>,
+    /// The restart policy of its own spec, if that is known.
+    pub restart: Option<RestartPolicy>,
     /// It may run on no node: its team's quota has too little left, or one of its ports has another owner.
     pub is_barred: bool,
     /// The desired state.
@@ -502,12 +504,22 @@ impl ServiceCheck<'_> {
 
     /// Returns true if the restart policy allows no further task in the slot.
     fn restarts_exhausted(&self, tasks: &[&Task]) -> bool {
+        // A slot that a paused update has not reached follows the policy of its own spec.
+        let is_unreached =
+            self.service.update == "paused" && tasks.iter().all(|task| !task.is_current);
+        let own = tasks
+            .last()
+            .and_then(|last| last.restart.as_ref())
+            .filter(|_| is_unreached);
         let RestartPolicy {
             condition,
             max_attempts,
             ..
-        } = self.service.spec.task.restart;
-        let ended: Vec<_> = tasks.iter().filter(|task| task.is_current).collect();
+        } = *own.unwrap_or(&self.service.spec.task.restart);
+        let ended: Vec<_> = tasks
+            .iter()
+            .filter(|task| task.is_current || own.is_some())
+            .collect();
         let has_completed = ended
             .last()
             .is_some_and(|last| last.state == TaskState::Complete);

@@ -48,6 +48,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (ServiceListin
             is_current,
             cpu_nanos: 1_000_000_000,
             ports: Vec::new(),
+            restart: None,
             is_barred: false,
             desired: match (is_forgotten, state.is_terminal()) {
                 (true, _) => TaskState::Remove,
@@ -298,4 +299,22 @@ fn a_task_waits_for_a_quota_only_if_it_is_used_up() {
     };
     assert!(is_wrong(false));
     assert!(!is_wrong(true));
+}
+
+#[test]
+fn a_paused_update_leaves_a_slot_empty_only_by_its_own_policy() {
+    for (update, condition, expected) in [
+        ("paused", RestartCondition::None, true),
+        ("paused", RestartCondition::Any, false),
+        ("completed", RestartCondition::None, false),
+    ] {
+        let (mut listed, engines) = listed(&replicated(1), update, "1:old-failed");
+        let policy = listed.services[0].spec.task.restart.clone();
+        listed.tasks[0].restart = Some(RestartPolicy {
+            condition,
+            ..policy
+        });
+        let violations = check(&[], &listed, &[], &engines);
+        assert_eq!(violations.is_empty(), expected, "{update}: {violations:?}");
+    }
 }
