@@ -2,7 +2,8 @@
 //!
 //! An engine creates missing volumes before the container, keeps them if the create then fails, and may process a request
 //! long after the manager gave up on it. So when a reservation ends without a container, each of its volumes is *watched* on
-//! that node for a while. A watched volume that no other record accounts for is a *stray*.
+//! that node for a while. So are the volumes of an aborted move on its destination. A watched
+//! volume that no other record accounts for is a *stray*.
 //!
 //! **Invariant**: a volume whose record includes the node is never a stray there.
 
@@ -66,15 +67,20 @@ pub(super) fn watch_volumes_of(cluster: &mut Cluster, placement: &Placement) {
         return;
     }
     for name in &placement.volumes {
-        let earlier = volume_watch(cluster, placement.node, name);
-        let watch = VolumeWatch {
-            reserved: earlier.map_or(placement.at, |it| it.reserved.min(placement.at)),
-            abandoned: cluster.now,
-        };
-        cluster
-            .watched_volumes
-            .insert((placement.node, name.clone()), watch);
+        watch(cluster, placement.node, name, placement.at);
     }
+}
+
+/// Watches a volume that a request since the time `reserved` may yet create on a node.
+pub(super) fn watch(cluster: &mut Cluster, node: NodeId, name: &str, reserved: Timestamp) {
+    let earlier = volume_watch(cluster, node, name);
+    let watch = VolumeWatch {
+        reserved: earlier.map_or(reserved, |earlier| earlier.reserved.min(reserved)),
+        abandoned: cluster.now,
+    };
+    cluster
+        .watched_volumes
+        .insert((node, name.to_owned()), watch);
 }
 
 /// Ends a watch. A stray that is kept is superseded if its name belongs to a volume on another node. Otherwise it is

@@ -18,8 +18,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::refusal::{Change, Refusal};
 use crate::{
-    Cluster, DeferredJob, VOLUME_RECOVERY, deferred, nodes, placements, protection, tasks,
-    volume_holds,
+    Cluster, DeferredJob, OWNERS, VOLUME_RECOVERY, deferred, nodes, placements, protection,
+    stray_volumes, tasks, volume_holds,
 };
 
 /// How long a finished move is retained.
@@ -144,6 +144,10 @@ pub(super) fn abort_volume_move(
         return Ok(Change::VolumeMove(id));
     };
     for name in &known.volumes {
+        // The engine may create the copy only after its removal.
+        if cluster.feature_level() >= OWNERS && cluster.nodes.contains_key(&known.to) {
+            stray_volumes::watch(cluster, known.to, name, known.since);
+        }
         let name = name.clone();
         defer_if_member(cluster, known.to, DeferredJob::RemoveVolume { name });
     }
