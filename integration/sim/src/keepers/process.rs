@@ -157,12 +157,12 @@ impl Process {
             .write(|it| it.renewals.clone_from(self.leases.holders()));
     }
 
-    fn enforce(&mut self, node: &mut Node, now: Duration) {
-        let has_lease = self.leases.holders().contains_key(VOLUME);
-        let is_over = match duty(&self.configuration, VOLUME) {
-            Duty::Release => has_lease,
-            Duty::Kill if has_lease && !node.host.is_hung() => {
-                let writers = node.writers();
+    fn release_if_over(&mut self, node: &mut Node, volume: &str) {
+        let is_over = match duty(&self.configuration, volume) {
+            Duty::Release => true,
+            Duty::Kill if !node.host.is_hung() => {
+                let mut writers = node.host.engine.volume_users(volume);
+                writers.retain(|user| user.phase.is_up());
                 for writer in &writers {
                     node.note(&format!("kills {:.12}", writer.id));
                     let _ = node.host.engine.set_running(&writer.id, false);
@@ -172,8 +172,15 @@ impl Process {
             Duty::Kill | Duty::Watch => false,
         };
         if is_over {
-            self.leases.release(VOLUME);
+            self.leases.release(volume);
             let _ = node.disk.write(|it| it.epochs = Some(self.leases.epochs()));
+        }
+    }
+
+    fn enforce(&mut self, node: &mut Node, now: Duration) {
+        // After an unreadable record, a keeper assumes a lease for every superseded volume.
+        for volume in self.leases.epochs().keys() {
+            self.release_if_over(node, volume);
         }
         let was_fenced = !std::mem::take(&mut node.fenced).is_empty();
         if self
