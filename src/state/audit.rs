@@ -64,7 +64,7 @@ fn audit_whole(cluster: &Cluster, report: &mut impl FnMut(String)) {
     }
     if index_of(cluster) != cluster.index {
         report(
-            "the index does not match the nodes, placements, networks, volumes, services, tasks, secrets and configs"
+            "the index does not match the nodes, placements, networks, volumes, services, tasks, tags, secrets and configs"
                 .to_owned(),
         );
     }
@@ -89,6 +89,7 @@ fn index_of(cluster: &Cluster) -> Index {
     cluster.services().for_each(|it| index.add_service(it));
     cluster.tasks().for_each(|it| index.put_task(it, None));
     cluster.files().for_each(|it| index.add_file(it));
+    cluster.tags().for_each(|tag| index.add_tag(tag));
     crate::uploads::add_to_index(cluster, &mut index);
     index
 }

@@ -39,7 +39,7 @@ pub(super) fn point_tag(
             alternate_ids: BTreeSet::new(),
             at: cluster.now,
         };
-        cluster.tags.insert(key, Arc::new(tag));
+        put_tag(cluster, tag);
     }
     Change::Tag(name)
 }
@@ -57,14 +57,25 @@ pub(super) fn add_alternate_id(
     {
         let mut tag = tag.as_ref().clone();
         tag.alternate_ids.insert(alternate_id);
-        cluster.tags.insert(key, Arc::new(tag));
+        put_tag(cluster, tag);
     }
     Change::Tag(name)
 }
 
 pub(super) fn drop_tag(cluster: &mut Cluster, realm: Realm, name: String) -> Change {
-    cluster.tags.remove(&(realm, name.clone()));
+    if let Some(old) = cluster.tags.remove(&(realm, name.clone())) {
+        cluster.index.remove_tag(&old);
+    }
     Change::TagDropped(name)
+}
+
+fn put_tag(cluster: &mut Cluster, tag: Tag) {
+    let key = (tag.realm, tag.name.clone());
+    if let Some(old) = cluster.tags.get(&key) {
+        cluster.index.remove_tag(old);
+    }
+    cluster.index.add_tag(&tag);
+    cluster.tags.insert(key, Arc::new(tag));
 }
 
 /// The image that a ready node has under a name.

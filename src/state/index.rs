@@ -13,7 +13,7 @@ use flotilla_model::inventory::tag_name;
 use flotilla_model::{
     ContainerId, Digest, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName,
     Placement, Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort,
-    Slot, SocketScope, Task, TaskId, TeamName, Volume,
+    Slot, SocketScope, Tag, Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -69,6 +69,8 @@ pub(super) struct Index {
     pub(super) service_networks: OrdSet<(NetworkId, ServiceId)>,
     /// Services by the image tag of their current spec.
     pub(super) service_tags: OrdSet<(String, ServiceId)>,
+    /// Tags by each ID of their image.
+    pub(super) tags_by_id: OrdSet<(String, String)>,
     by_slot: OrdSet<(ServiceId, Slot, TaskId)>,
     /// The number of a service's live tasks on each node.
     live_tasks: OrdMap<(ServiceId, NodeId), u32>,
@@ -438,6 +440,17 @@ impl Index {
         self.disown(file.team.as_ref(), || Object::File(file.id));
         if !file.is_retired {
             self.file_names.remove(&(file.kind, file.name.clone()));
+        }
+    }
+
+    pub(super) fn add_tag(&mut self, tag: &Tag) {
+        let entries = tag.ids().map(|id| (id.to_owned(), tag.name.clone()));
+        self.tags_by_id.extend(entries);
+    }
+
+    pub(super) fn remove_tag(&mut self, tag: &Tag) {
+        for id in tag.ids() {
+            self.tags_by_id.remove(&(id.to_owned(), tag.name.clone()));
         }
     }
 

@@ -554,6 +554,14 @@ impl Cluster {
         self.tags.values()
     }
 
+    /// Returns the tags whose image has this ID in some image store.
+    pub fn tags_with_id<'a>(&'a self, id: &str) -> impl Iterator<Item = &'a Arc<Tag>> {
+        let first = (id.to_owned(), String::new());
+        let from = self.index.tags_by_id.range(first..);
+        from.take_while(move |(of, _)| of == id)
+            .filter_map(|(_, name)| self.tag(Realm::DEFAULT, name))
+    }
+
     /// Returns the host ports that placements hold.
     pub fn ports(&self) -> &PortTable {
         &self.index.ports

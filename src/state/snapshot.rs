@@ -198,6 +198,7 @@ impl Cluster {
         networks.for_each(|network| index.add_network(network));
         let placements = read.placements.iter();
         placements.for_each(|placement| index.add_placement(placement));
+        read.tags.iter().for_each(|tag| index.add_tag(tag));
         let mut cluster = Self {
             key: Default::default(),
             initialisation: read.initialisation,

@@ -144,7 +144,7 @@ impl Images {
                 return;
             }
             let hosts = self.core.fleet.hosts();
-            let ids = self.core.view(|view| view.image_ids());
+            let ids = self.core.view(|view| view.image_ids_of(before.ids()));
             let before: BTreeSet<_> = before.ids().flat_map(|id| ids.all(id)).collect();
             let mut having = Vec::new();
             for (node, host) in hosts.iter() {

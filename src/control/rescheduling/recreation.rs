@@ -353,7 +353,11 @@ impl Rescheduler {
         let mut body = Body::parse(&spec.body).ok()?;
         tag_name(&body.read().ok()?.image)?;
         let may_be_same = self.core.view(|view| {
-            images::has_mixed_image_stores(view) || view.image_ids().all(had).any(|id| id == has)
+            images::has_mixed_image_stores(view)
+                || view
+                    .image_ids_of([had.as_str()])
+                    .all(had)
+                    .any(|id| id == has)
         });
         if may_be_same {
             return None;

@@ -124,7 +124,7 @@ impl Services {
         };
         // The two kinds of image store have different IDs for one image.
         let is_recorded = self.images.tag_before(reference).is_some_and(|tag| {
-            let ids = self.core.view(|view| view.image_ids());
+            let ids = self.core.view(|view| view.image_ids_of(tag.ids()));
             ids.all(&tag.image).any(|id| id == pulled)
         });
         if !is_recorded {

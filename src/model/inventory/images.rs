@@ -29,6 +29,12 @@ pub struct Image {
 }
 
 impl Image {
+    /// Returns its digests without their repositories. In containerd's image store, the image has one of them as its ID.
+    pub fn bare_digests(&self) -> impl Iterator<Item = &str> {
+        let digests = self.digests.iter();
+        digests.filter_map(|digest| Some(digest.split_once('@')?.1))
+    }
+
     /// Returns its size in bytes, including the layers that it shares with other images.
     pub fn size(&self) -> u64 {
         let item = View::parse(self.raw.get().as_bytes());
@@ -80,6 +86,8 @@ pub struct Images {
     /// The number of listed images at the start of `images`. The others are known only by ID.
     listed: usize,
     names: BTreeMap<String, usize>,
+    /// The listed images by each of their digests, without its repository.
+    by_digest: BTreeSet<(String, usize)>,
     /// The tags of the images of node programs, by ID. Only a full list removes one, because the images are not stored.
     switch_images: BTreeMap<String, String>,
 }
@@ -189,8 +197,9 @@ impl Images {
         }
         let listed = images.len();
         images.append(&mut hidden);
-        let mut names = BTreeMap::new();
+        let (mut names, mut by_digest) = (BTreeMap::new(), BTreeSet::new());
         for (at, image) in images.iter().enumerate() {
+            by_digest.extend(image.bare_digests().map(|digest| (digest.to_owned(), at)));
             for name in image.tags.iter().chain(&image.digests).chain([&image.id]) {
                 names.insert(name.clone(), at);
             }
@@ -199,6 +208,7 @@ impl Images {
             images,
             listed,
             names,
+            by_digest,
             switch_images,
         })
     }
@@ -310,6 +320,20 @@ impl Images {
     /// Like [`Self::with_id`], but only for an image that the engine lists.
     pub fn listed_with_id(&self, id: &str) -> Option<&Image> {
         self.all().get(*self.names.get(id)?)
+    }
+
+    /// Returns the listed images with these IDs, in the engine's order.
+    pub fn listed_with_ids<'a>(&'a self, ids: &BTreeSet<&str>) -> Vec<&'a Image> {
+        let positions: BTreeSet<_> = ids.iter().filter_map(|id| self.names.get(*id)).collect();
+        let listed = positions.into_iter().filter_map(|&at| self.all().get(at));
+        listed.collect()
+    }
+
+    /// Returns the images that have this digest, `sha256:…`, in any repository.
+    pub fn with_digest<'a>(&'a self, digest: &str) -> impl Iterator<Item = &'a Image> {
+        let range = (digest.to_owned(), 0)..=(digest.to_owned(), usize::MAX);
+        let found = self.by_digest.range(range);
+        found.filter_map(|(_, at)| self.images.get(*at))
     }
 
     /// Returns the image with this full ID.

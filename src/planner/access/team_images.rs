@@ -11,7 +11,6 @@ use flotilla_state::ImageIds;
 
 use super::images::may_use_name;
 use crate::view::View;
-use crate::view::images::image_ids_among;
 
 /// The images that have a name which a team may use.
 #[derive(Debug)]
@@ -44,13 +43,11 @@ impl TeamImages {
             .filter_map(|name| Some((name, view.cluster.tag(Realm::DEFAULT, name)?)))
             .collect();
         let tags: Vec<_> = tags.into_values().cloned().collect();
-        let alternates = image_ids_among(&nodes, tags.iter(), |images| {
-            named.iter().filter_map(move |id| images.with_id(id))
-        });
         // The image that a tag was pointed at need not have that tag on any node.
         let pointed = tags.iter().map(|tag| tag.image.as_str());
-        let ids = pointed
-            .chain(named.iter().copied())
+        let wanted = pointed.chain(named.iter().copied());
+        let alternates = view.image_ids_of(wanted.clone());
+        let ids = wanted
             .flat_map(|id| alternates.all(id))
             .map(str::to_owned)
             .collect();

@@ -199,7 +199,7 @@ pub fn missing_image(view: &View<'_>, volume: &Volume) -> Option<String> {
             standby.images.find(&name).is_some()
                 && (placement.belongs_to_task() || images::name_identifies_image(view, &name))
         };
-        (!(has(&id) || has_name() || view.image_ids().all(&id).any(has))).then_some(name)
+        (!(has(&id) || has_name() || view.image_ids_of([&*id]).all(&id).any(has))).then_some(name)
     })
 }
 

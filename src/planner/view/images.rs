@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
-use flotilla_model::inventory::{self, Container, Images, Liveness, Node, tag_name};
+use flotilla_model::inventory::{Container, Images, Liveness, Node, tag_name};
 use flotilla_model::{NodeId, Realm, Tag};
 use flotilla_state::{ImageIds, ImageObservation, resolve_image};
 use jiff::SignedDuration;
 
-use super::{View, project_of};
+use super::{View, image_ids, project_of};
 
 /// A resolved image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,19 +111,11 @@ impl View<'_> {
             .filter(|tag| nodes.iter().any(|node| node.images.named(tag).is_some()));
         // A single engine is authoritative.
         let is_pool = !self.is_single();
-        let known = match is_pool {
-            true => image_ids_on(self, &nodes),
-            false => ImageIds::default(),
-        };
-        let seen: Vec<_> = nodes
+        let found: Vec<_> = nodes
             .iter()
             .filter_map(|node| match &tag {
                 Some(tag) => node.images.named(tag),
                 None => node.images.find(reference),
-            })
-            .map(|image| ImageObservation {
-                image: known.shown(&image.id),
-                created: image.created,
             })
             .collect();
         let pointed = tag
@@ -131,6 +123,20 @@ impl View<'_> {
             .filter(|_| is_pool)
             .and_then(|tag| self.cluster.tag(Realm::DEFAULT, tag))
             .map(Arc::as_ref);
+        let known = if is_pool {
+            let ids = found.iter().map(|image| image.id.as_str());
+            let ids = ids.chain(pointed.into_iter().flat_map(Tag::ids));
+            image_ids::related_to(self, &nodes, ids)
+        } else {
+            ImageIds::default()
+        };
+        let seen: Vec<_> = found
+            .iter()
+            .map(|image| ImageObservation {
+                image: known.shown(&image.id),
+                created: image.created,
+            })
+            .collect();
         let is_held = |id: &str| {
             let has_it = |images: &Images| known.all(id).any(|id| images.with_id(id).is_some());
             nodes.iter().any(|node| has_it(&node.images))
@@ -166,12 +172,6 @@ impl View<'_> {
         let holders = holders.iter().map(|node| node.info.id).collect();
         Some(Image { holders, ..image })
     }
-
-    /// Returns the alternate IDs of all images, from tag records and digests. An image pulled by digest has that digest
-    /// as its ID in containerd's image store.
-    pub fn image_ids(&self) -> ImageIds {
-        image_ids_on(self, &self.inventory.nodes().collect::<Vec<_>>())
-    }
 }
 
 /// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager
@@ -187,7 +187,7 @@ pub fn is_tag_ahead(view: &View<'_>, reference: &str) -> bool {
 
 /// Finds the image for the replacement of a container that was created from `name` and has the image `id`.
 pub fn original_image(view: &View<'_>, name: &str, id: &str) -> OriginalImage {
-    let known = view.image_ids();
+    let known = view.image_ids_of([id]);
     let is_same = |image: Image| known.all(id).any(|id| image.ids.iter().any(|it| it == id));
     if view.image(name).is_some_and(is_same) {
         return OriginalImage::ByName;
@@ -267,34 +267,6 @@ fn mounting_image(
     };
     let all = view.inventory.mounting_images(&node.info.id).into_iter();
     all.filter(move |container| container.mounted_images().iter().any(is_it))
-}
-
-fn image_ids_on(view: &View<'_>, nodes: &[&Arc<Node>]) -> ImageIds {
-    image_ids_among(nodes, view.cluster.tags(), |images| images.all().iter())
-}
-
-/// Returns the alternate IDs that follow from these tags, and from the images that `select` takes from each node.
-pub(crate) fn image_ids_among<'a, I: Iterator<Item = &'a inventory::Image>>(
-    nodes: &[&'a Arc<Node>],
-    tags: impl Iterator<Item = &'a Arc<Tag>>,
-    select: impl Fn(&'a Images) -> I,
-) -> ImageIds {
-    let (containerd, own) = nodes
-        .iter()
-        .copied()
-        .partition::<Vec<&Arc<Node>>, _>(|node| node.facts.images_in_containerd);
-    let own = own.iter().filter(|_| !containerd.is_empty());
-    let pulled = own.flat_map(|node| select(&node.images)).flat_map(|image| {
-        let digests = image.digests.iter();
-        let digests = digests.filter_map(|digest| Some(digest.split_once('@')?.1));
-        digests.map(|digest| (digest, &*image.id))
-    });
-    let is_id = |digest: &str| {
-        let mut all = containerd.iter();
-        all.any(|node| node.images.with_id(digest).is_some())
-    };
-    let tags = tags.map(Arc::as_ref);
-    ImageIds::new(tags, pulled.filter(|(digest, _)| is_id(digest)))
 }
 
 /// Returns true if a container uses the image that its node has under the name, even if other nodes have another

@@ -12,6 +12,7 @@ mod containers;
 mod exit_causes;
 mod failing;
 mod host_checks;
+mod image_ids;
 pub mod images;
 mod isolation;
 mod leftover_tasks;

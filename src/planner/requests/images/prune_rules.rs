@@ -75,7 +75,8 @@ pub fn is_wanted(image: &Image, wanted: &Filters, until: Option<Timestamp>) -> b
 
 /// Returns true if a service, or a container of any node, uses this node's image with this ID.
 pub fn is_in_use(view: &View<'_>, node: &Node, image: &str) -> bool {
-    is_used_anywhere(view, &view.image_ids(), image) || of_services(view, node).contains(image)
+    is_used_anywhere(view, &view.image_ids_of([image]), image)
+        || of_services(view, node).contains(image)
 }
 
 /// Returns the IDs of the images that services may need for their next tasks.

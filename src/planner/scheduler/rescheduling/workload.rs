@@ -326,7 +326,10 @@ fn image_left_behind(
     };
     let is_held = |id: &str| sources().any(|node| node.images.with_id(id).is_some());
     let is_own = is_planned && own.is_some_and(|it| it.is_up() && it.images.with_id(id).is_some());
-    if is_own || sources().next().is_none() || is_held(id) || view.image_ids().all(id).any(is_held)
+    if is_own
+        || sources().next().is_none()
+        || is_held(id)
+        || view.image_ids_of([id.as_str()]).all(id).any(is_held)
     {
         return None;
     }
