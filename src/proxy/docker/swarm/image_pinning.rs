@@ -10,27 +10,36 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::stored_spec;
-use http::HeaderValue;
+use flotilla_planner::access::builder::check_implicit_pull;
 
+use super::REGISTRY_AUTH;
 use crate::Proxy;
 use crate::docker::images::in_registry;
+use crate::forward::exchange::Exchange;
 
 /// The first API version in which clients pin images.
 const CLIENT_PINNING_SINCE: ApiVersion = ApiVersion::new(1, 30);
 
-/// Returns the spec with the image's digest, or unchanged with a warning if the lookup fails.
+/// Returns the spec with the image's digest, or unchanged with a warning if the lookup fails. An image from a team's
+/// builder is not looked up.
 pub(super) async fn pinned(
     proxy: &Proxy,
     text: String,
-    version: ApiVersion,
-    auth: Option<HeaderValue>,
+    exchange: &mut Exchange,
 ) -> Result<(String, Option<String>), ApiError> {
     let image = ServiceSpec::parse(&text)?.task.container.image;
     let name = ImageRef::parse(&image).ok().map(ImageRef::or_latest);
     let name = name.filter(|name| name.digest.is_none());
-    let Some(name) = name.filter(|_| version < CLIENT_PINNING_SINCE) else {
+    let Some(name) = name.filter(|_| exchange.version < CLIENT_PINNING_SINCE) else {
         return Ok((text, None));
     };
+    let cluster = proxy.manager.cluster();
+    let team = exchange.peer.caller.team.as_ref();
+    let team = team.and_then(|team| cluster.team(team).ok());
+    if team.is_some_and(|team| check_implicit_pull(team, &image).is_err()) {
+        return Ok((text, None));
+    }
+    let auth = exchange.headers().get(REGISTRY_AUTH).cloned();
     let mut query = Query::default();
     query.set("fromImage", &name.familiar());
     match in_registry(proxy, &query, ApiVersion::MAX, auth).await {

@@ -27,8 +27,7 @@ pub(crate) const REGISTRY_AUTH: &str = "x-registry-auth";
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let spec = spec_in(proxy, &mut exchange).await?;
     let spec = with_network_ids(proxy, &spec)?;
-    let given = exchange.headers().get(REGISTRY_AUTH).cloned();
-    let (spec, not_pinned) = pinned(proxy, spec, exchange.version, given).await?;
+    let (spec, not_pinned) = pinned(proxy, spec, &mut exchange).await?;
     let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
     let services = &proxy.manager.services;
     let created = services.create_service(spec, auth, request, &exchange.peer.caller);
@@ -47,8 +46,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let update = match query.text("rollback") {
         "" | "none" => {
             let (spec, repaired) = changed_spec_in(proxy, &mut exchange, id).await?;
-            let given = exchange.headers().get(REGISTRY_AUTH).cloned();
-            let (text, warning) = pinned(proxy, spec, exchange.version, given).await?;
+            let (text, warning) = pinned(proxy, spec, &mut exchange).await?;
             of_spec.extend(repaired.into_iter().chain(warning));
             ServiceUpdate::Spec {
                 text,

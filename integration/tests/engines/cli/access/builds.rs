@@ -87,6 +87,14 @@ fn own_builder(lab: &Lab) -> Result<()> {
         404,
         "from the team's builder",
     )?;
+    // Before API 1.30, the manager looks up a service's image. In a lab that fails, with a warning.
+    let spec = r#"{"Name":"old","TaskTemplate":{"ContainerSpec":{"Image":"shop/tool"}},"Mode":{"Replicated":{"Replicas":0}}}"#;
+    let (status, response) = shop.call("POST /v1.29/services/create", spec)?;
+    ensure!(
+        status == 201 && !response.contains("registry"),
+        "{response}"
+    );
+    shop.ok("docker service rm old")?;
 
     // A service that is handed over keeps its image when it is scaled.
     cluster.ok("tag busybox admins:1")?;
