@@ -5,8 +5,9 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::extensions::labels::COMPOSE_PROJECT;
+use api_compat::extensions::labels::{COMPOSE_PROJECT, TLS};
 use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::ingress_spec::Tls;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::Counts;
 use flotilla_model::inventory::tag_name;
@@ -69,6 +70,8 @@ pub(super) struct Index {
     pub(super) service_networks: OrdSet<(NetworkId, ServiceId)>,
     /// Services by the image tag of their current spec.
     pub(super) service_tags: OrdSet<(String, ServiceId)>,
+    /// Services by the name of the secret that their current spec serves as a TLS certificate.
+    pub(super) service_certificates: OrdSet<(String, ServiceId)>,
     /// Tags by each ID of their image.
     pub(super) tags_by_id: OrdSet<(String, String)>,
     by_slot: OrdSet<(ServiceId, Slot, TaskId)>,
@@ -321,12 +324,16 @@ impl Index {
     pub(super) fn add_service(&mut self, service: &Service) {
         self.add_service_fields(service);
         self.service_tags.extend(tag_entry(service));
+        self.service_certificates.extend(certificate_entry(service));
     }
 
     pub(super) fn remove_service(&mut self, service: &Service) {
         self.remove_service_fields(service);
         if let Some(entry) = tag_entry(service) {
             self.service_tags.remove(&entry);
+        }
+        if let Some(entry) = certificate_entry(service) {
+            self.service_certificates.remove(&entry);
         }
     }
 
@@ -512,6 +519,17 @@ pub(super) fn published(service: &Service) -> impl Iterator<Item = &ServicePort>
 fn tag_entry(service: &Service) -> Option<(String, ServiceId)> {
     let spec = service.spec.read().ok()?;
     Some((tag_name(&spec.task.container.image)?, service.id))
+}
+
+/// Returns a service's entry in the index of certificates, if its label names a secret.
+fn certificate_entry(service: &Service) -> Option<(String, ServiceId)> {
+    if !service.spec.text.contains(TLS) {
+        return None;
+    }
+    match service.spec.entry().tls? {
+        Tls::Secret(name) => Some((name, service.id)),
+        Tls::Acme(_) => None,
+    }
 }
 
 fn group_of(volume: &Volume) -> Option<&String> {

@@ -113,6 +113,17 @@ impl Cluster {
             .filter_map(|(_, id)| self.service(*id))
     }
 
+    /// Returns the services whose label names this secret as their TLS certificate. The secret need not exist.
+    pub fn services_with_certificate<'a>(
+        &'a self,
+        secret: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        let first = (secret.to_owned(), ServiceId::from_number(0));
+        let from = self.index.service_certificates.range(first..);
+        from.take_while(move |(of, _)| of == secret)
+            .filter_map(|(_, id)| self.service(*id))
+    }
+
     /// Returns one of the services behind an ingress port.
     pub fn service_at(&self, protocol: Protocol, port: u16) -> Option<&Arc<Service>> {
         self.services_at(protocol, port).next()

@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::extensions::labels::TLS;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
-use api_compat::swarm::ingress_spec::Tls;
 use bytes::Bytes;
 use flotilla_model::{BlobId, Caller, FileId, RequestId, ServiceFile};
 use flotilla_runtime::clock;
@@ -23,11 +21,9 @@ fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
     let Some(secret) = cluster.file(id).filter(|file| file.kind == Kind::Secret) else {
         return Ok(());
     };
-    let certificate = Some(Tls::Secret(secret.name.clone()));
     let mut services: Vec<_> = cluster
-        .services()
+        .services_with_certificate(&secret.name)
         .filter(|service| service.team.is_none() || service.team == secret.team)
-        .filter(|one| one.spec.text.contains(TLS) && one.spec.entry().tls == certificate)
         .map(|service| service.name.clone())
         .collect();
     if services.is_empty() {
@@ -41,6 +37,22 @@ fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
     }))
 }
 
+/// Refuses a team's secret whose name an admin's service has taken with its TLS label. That service would serve it.
+fn check_no_admin_awaits(cluster: &Cluster, new: &NewFile, caller: &Caller) -> Result<(), Error> {
+    let is_repeated = cluster.file(new.id).is_some();
+    if caller.team.is_none() || new.kind != Kind::Secret || is_repeated {
+        return Ok(());
+    }
+    let mut services = cluster.services_with_certificate(&new.name);
+    if services.any(|service| service.team.is_none()) {
+        return Err(Error::Refused(Refusal::FileNameTaken {
+            kind: new.kind,
+            name: new.name.clone(),
+        }));
+    }
+    Ok(())
+}
+
 impl Services {
     /// Creates a secret or a config. A repeated request finds the one that it has created.
     pub async fn create_file(
@@ -52,12 +64,16 @@ impl Services {
     ) -> Result<FileId, Error> {
         let id = FileId::from_number(u128::from_be_bytes(*request.as_bytes()));
         let (new, blob) = self.sealed_file(id, kind, spec);
-        let command = Command::AddFile(new);
+        let command = Command::AddFile(new.clone());
         let proposal = Proposal {
             blobs: vec![blob],
             ..Proposal::new(request, caller.clone(), command)
         };
-        self.core.term().log.commit(proposal).await?;
+        let decide = |cluster: &Arc<Cluster>| {
+            check_no_admin_awaits(cluster, &new, caller)?;
+            Ok::<_, Error>((proposal.clone(), ()))
+        };
+        self.core.term().log.decide(decide).await?;
         Ok(id)
     }
 
