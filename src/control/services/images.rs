@@ -79,17 +79,11 @@ impl Services {
 
     async fn pull_on_any_node(&self, service: &Service, image: &str) -> Result<(), Reason> {
         let cluster = self.core.cluster();
-        if let Some(team) = service
-            .team
-            .as_ref()
-            .and_then(|team| cluster.team(team).ok())
-        {
-            check_implicit_pull(team, image).map_err(|error| Reason {
-                text: error.message,
-                // A node that is down may have it.
-                is_transient: cluster.nodes().any(|node| node.is_down()),
-            })?;
-        }
+        check_implicit_pull(&cluster, image).map_err(|error| Reason {
+            text: error.message,
+            // A node that is down may have it.
+            is_transient: cluster.nodes().any(|node| node.is_down()),
+        })?;
         let auth = self.registry_auth(service);
         let mut reasons = Vec::new();
         for host in self.pulling_hosts(service, &[]) {

@@ -108,12 +108,12 @@ impl Services {
             return;
         };
         let is_shared = |team| self.core.view(|view| is_used_by_others(view, team, tag));
-        if let Some(team) = waiting.team.as_deref()
-            && (is_shared(team) || check_implicit_pull(team, tag).is_err())
+        let cluster = term.log.expected();
+        if waiting.team.as_deref().is_some_and(is_shared)
+            || check_implicit_pull(&cluster, tag).is_err()
         {
             return;
         }
-        let cluster = term.log.expected();
         let changed = service.job_began.unwrap_or(service.updated_at);
         let need = Need {
             created: task.created_at,

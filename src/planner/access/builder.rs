@@ -10,7 +10,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::{Endpoint, Grant, Team};
 use flotilla_state::Cluster;
 
-use super::images::is_in_namespace;
+use super::images::{is_in_namespace, namespace_owner};
 use super::refusal;
 
 /// buildx hides the error of an engine that does not let it build. It pulls this image instead, and creates a privileged
@@ -171,13 +171,17 @@ pub fn name_in_cluster(team: &Team, name: &str) -> Option<ImageRef> {
 }
 
 /// Fails if the cluster must not look for an image in a registry by itself. The cluster chooses the names of built images,
-/// and on Docker Hub anybody may have the team's name.
-pub fn check_implicit_pull(team: &Team, name: &str) -> Result<(), ApiError> {
-    let is_built = |image: ImageRef| image.digest.is_none() && is_in_namespace(team, &image);
-    let mut grants = team.grants.iter().chain(&team.withdrawn);
-    if grants.any(|grant| matches!(grant, Grant::Builder(_)))
-        && ImageRef::parse(name).is_ok_and(is_built)
-    {
+/// and on Docker Hub anybody may have the team's name. That holds for every owner's service, because a pull moves the tag.
+pub fn check_implicit_pull(cluster: &Cluster, name: &str) -> Result<(), ApiError> {
+    let has_had_builder = |team: &&Team| {
+        let mut grants = team.grants.iter().chain(&team.withdrawn);
+        grants.any(|grant| matches!(grant, Grant::Builder(_)))
+    };
+    let tag = ImageRef::parse(name)
+        .ok()
+        .filter(|image| image.digest.is_none());
+    let owner = tag.and_then(|tag| namespace_owner(cluster, &tag));
+    if let Some(team) = owner.filter(has_had_builder) {
         return Err(ApiError::not_found(format!(
             "No such image: {name} (images below {}/ come from the team's builder: build it, or run `docker pull`)",
             team.name
@@ -206,21 +210,34 @@ fn is_on_manager(engine: &Endpoint, managers: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_state::{Command, TeamStep};
+
     use super::*;
+    use crate::view::testing::World;
 
     #[test]
     fn a_built_name_is_not_looked_up_in_a_registry() {
-        let mut team = Team::new("shop".parse().unwrap());
-        assert!(check_implicit_pull(&team, "shop/web").is_ok());
-        team.grants.insert("builder:ssh://build1".parse().unwrap());
+        let mut world = World::with_teams(1);
+        assert!(check_implicit_pull(&world.cluster, "shop/web").is_ok());
+        let before = Box::new(Team::new("shop".parse().unwrap()));
+        let mut after = before.clone();
+        after.grants.insert("builder:ssh://build1".parse().unwrap());
+        let before = Some(before);
+        let step = TeamStep::Set { before, after };
+        world.apply(Command::StepTeam { step });
         let pinned = format!("shop/web@sha256:{}", "0".repeat(64));
         for (name, expected) in [
             ("shop/web", false),
             ("docker.io/shop/web:1", false),
             ("nginx", true),
+            ("blog/web", true),
             (&pinned, true),
         ] {
-            assert_eq!(check_implicit_pull(&team, name).is_ok(), expected, "{name}");
+            assert_eq!(
+                check_implicit_pull(&world.cluster, name).is_ok(),
+                expected,
+                "{name}"
+            );
         }
     }
 

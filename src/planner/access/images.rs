@@ -184,15 +184,14 @@ fn names_a_node(view: &View<'_>, reference: &str) -> bool {
 }
 
 fn is_in_any_namespace(cluster: &Cluster, image: &ImageRef) -> bool {
-    let name = image.familiar_name();
-    let first = name
-        .split_once('/')
-        .and_then(|(first, _)| first.parse::<TeamName>().ok());
-    first.is_some_and(|first| {
-        cluster
-            .team(&first)
-            .is_ok_and(|team| is_in_namespace(team, image))
-    })
+    namespace_owner(cluster, image).is_some()
+}
+
+/// Returns the team below whose name an image is.
+pub(super) fn namespace_owner<'a>(cluster: &'a Cluster, image: &ImageRef) -> Option<&'a Team> {
+    let first: TeamName = image.familiar_name().split_once('/')?.0.parse().ok()?;
+    let team: &Team = cluster.team(&first).ok()?;
+    is_in_namespace(team, image).then_some(team)
 }
 
 pub(super) fn is_in_namespace(team: &Team, image: &ImageRef) -> bool {

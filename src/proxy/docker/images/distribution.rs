@@ -27,9 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let name = exchange.name().to_owned();
     // Clients pin a service's image to the digest in the response.
-    for team in proxy.manager.cluster().teams() {
-        check_implicit_pull(team, &name)?;
-    }
+    check_implicit_pull(&proxy.manager.cluster(), &name)?;
     let result = any_node::query_registry(proxy, exchange).await;
     let unreached = match &result {
         Ok(reply) => reply.status().is_server_error(),

@@ -33,10 +33,7 @@ pub(super) async fn pinned(
     let Some(name) = name.filter(|_| exchange.version < CLIENT_PINNING_SINCE) else {
         return Ok((text, None));
     };
-    let cluster = proxy.manager.cluster();
-    let team = exchange.peer.caller.team.as_ref();
-    let team = team.and_then(|team| cluster.team(team).ok());
-    if team.is_some_and(|team| check_implicit_pull(team, &image).is_err()) {
+    if check_implicit_pull(&proxy.manager.cluster(), &image).is_err() {
         return Ok((text, None));
     }
     let auth = exchange.headers().get(REGISTRY_AUTH).cloned();

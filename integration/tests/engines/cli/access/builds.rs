@@ -3,9 +3,10 @@
 use anyhow::{Result, ensure};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
+use integration::wait;
 
 use super::{User, cluster};
-use crate::cli::contains;
+use crate::cli::{WAIT_TIMEOUT, contains};
 
 pub(super) fn cases() -> Vec<Case> {
     vec![case("a_team_builds_on_its_own_builder", own_builder)]
@@ -95,6 +96,13 @@ fn own_builder(lab: &Lab) -> Result<()> {
         "{response}"
     );
     shop.ok("docker service rm old")?;
+    // An admin's service would move the team's tag by a pull.
+    cluster.ok("service create -d --name admins --no-resolve-image shop/gone")?;
+    wait::until("the admin's task to be rejected", WAIT_TIMEOUT, || {
+        let tasks = cluster.ok("service ps --no-trunc --format {{.Error}} admins")?;
+        contains(&tasks, "come from the team's builder").map(Some)
+    })?;
+    cluster.ok("service rm admins")?;
 
     // A service that is handed over keeps its image when it is scaled.
     cluster.ok("tag busybox admins:1")?;
