@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::protocol::error::ApiError;
-use api_compat::swarm::ingress_spec::IngressSpec;
+use api_compat::swarm::ingress_spec::{IngressSpec, Tls};
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_switch_protocol::ingress::Responses;
@@ -162,6 +163,18 @@ impl VersionedSpec {
     /// Parses the ingress options.
     pub fn entry(&self) -> IngressSpec {
         self.read().map(|spec| spec.entry()).unwrap_or_default()
+    }
+
+    /// Returns the name of the secret that the TLS label names, if it names one.
+    pub fn certificate_secret(&self) -> Option<String> {
+        // Few services have the label, and the others need no parsing.
+        if !self.text.contains(labels::TLS) {
+            return None;
+        }
+        match self.entry().tls? {
+            Tls::Secret(name) => Some(name),
+            Tls::Acme(_) => None,
+        }
     }
 
     /// Returns the ingress port with this number.

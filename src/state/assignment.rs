@@ -125,7 +125,7 @@ impl Cluster {
             .map(|it| (Object::Container(it.request), used_by_container(it)));
         let services = self
             .services_of(name)
-            .map(|it| (Object::Service(it.id), used_by_service(it)));
+            .map(|it| (Object::Service(it.id), used_by_service(self, it)));
         for (user, all_used) in containers.chain(services) {
             for used in all_used
                 .iter()
@@ -172,8 +172,10 @@ fn used_by_container(placement: &Placement) -> Vec<Object> {
         .collect()
 }
 
-fn used_by_service(service: &Service) -> Vec<Object> {
-    let files = service.spec.files.iter().copied().map(Object::File);
+fn used_by_service(cluster: &Cluster, service: &Service) -> Vec<Object> {
+    let files = cluster
+        .files_used_by(service)
+        .map(|file| Object::File(file.id));
     files
         .chain(referenced_networks(service).map(Object::Network))
         .collect()

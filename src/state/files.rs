@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
-use flotilla_model::{BlobId, FileId, ServiceFile, TeamName};
+use flotilla_model::{BlobId, FileId, Service, ServiceFile, TeamName};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
@@ -61,6 +61,16 @@ impl Cluster {
     pub fn file_named(&self, kind: Kind, name: &str) -> Option<&Arc<ServiceFile>> {
         let id = self.index.file_names.get(&(kind, name.to_owned()))?;
         self.files.get(id)
+    }
+
+    /// Returns the secrets and configs that a service's tasks get, and the secret that it serves as a TLS certificate.
+    pub fn files_used_by<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a Arc<ServiceFile>> {
+        let mounted = service.spec.files.iter().filter_map(|id| self.file(*id));
+        let certificate = service.spec.certificate_secret();
+        mounted.chain(certificate.and_then(|name| self.file_named(Kind::Secret, &name)))
     }
 }
 

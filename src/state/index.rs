@@ -5,9 +5,8 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::extensions::labels::{COMPOSE_PROJECT, TLS};
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::swarm::file_spec::Kind;
-use api_compat::swarm::ingress_spec::Tls;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::Counts;
 use flotilla_model::inventory::tag_name;
@@ -523,13 +522,7 @@ fn tag_entry(service: &Service) -> Option<(String, ServiceId)> {
 
 /// Returns a service's entry in the index of certificates, if its label names a secret.
 fn certificate_entry(service: &Service) -> Option<(String, ServiceId)> {
-    if !service.spec.text.contains(TLS) {
-        return None;
-    }
-    match service.spec.entry().tls? {
-        Tls::Secret(name) => Some((name, service.id)),
-        Tls::Acme(_) => None,
-    }
+    Some((service.spec.certificate_secret()?, service.id))
 }
 
 fn group_of(volume: &Volume) -> Option<&String> {

@@ -6,6 +6,7 @@ mod containers;
 mod networks;
 mod volumes;
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use api_compat::json::view::View as Json;
@@ -175,10 +176,21 @@ pub fn warnings<'a>(
     });
     let networks =
         networks.filter_map(|name| Some(("network", name, called(cluster, name)?.team.clone()?)));
-    let warning = |(kind, name, team)| {
-        format!("{kind} {name} belongs to team {team}, which has full access to it")
-    };
-    volumes.chain(networks).map(warning).collect()
+    let used = volumes.chain(networks);
+    used.map(|(kind, name, team)| warning(kind, name, &team))
+        .collect()
+}
+
+/// Like [`warnings`], for the secrets and configs of an admin's service.
+pub fn file_warnings(cluster: &Cluster, service: &Service) -> Vec<String> {
+    let files = cluster.files_used_by(service);
+    files
+        .filter_map(|file| Some(warning(file.kind, &file.name, file.team.as_ref()?)))
+        .collect()
+}
+
+fn warning(kind: impl Display, name: &str, team: &TeamName) -> String {
+    format!("{kind} {name} belongs to team {team}, which has full access to it")
 }
 
 pub(super) fn sole<T>(mut found: impl Iterator<Item = T>) -> Option<T> {

@@ -125,7 +125,7 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
     if let Some(service) = service {
         warnings.extend(proxy.entry.service_warnings(&service).await);
         warnings.extend(proxy.manager.services.socket_warning(&service));
-        let spec = service.spec.read();
+        let (cluster, spec) = (proxy.manager.cluster(), service.spec.read());
         if let (Ok(spec), None) = (&spec, &service.team) {
             let volumes = spec
                 .task
@@ -134,13 +134,9 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
                 .iter()
                 .map(|mount| &*mount.source);
             let networks = spec.task.networks.iter().map(|network| &*network.target);
-            warnings.extend(ownership::warnings(
-                &proxy.manager.cluster(),
-                volumes,
-                networks,
-            ));
+            warnings.extend(ownership::warnings(&cluster, volumes, networks));
+            warnings.extend(ownership::file_warnings(&cluster, &service));
         }
-        let cluster = proxy.manager.cluster();
         for mount in spec.iter().flat_map(|it| &it.task.container.mounts) {
             warnings.extend(flotilla_planner::protection::labels::warnings(
                 &cluster,
