@@ -85,6 +85,13 @@ impl Merger {
         }
     }
 
+    /// Returns the indexes of the nodes that have ended without an error.
+    pub fn succeeded(&self) -> Vec<usize> {
+        let nodes = self.nodes.iter().enumerate();
+        let succeeded = nodes.filter(|(_, node)| node.outcome == Some(Ok(())));
+        succeeded.map(|(index, _)| index).collect()
+    }
+
     /// Returns the line for a skipped node, such as one that is down.
     pub fn skipped(&self, node: &str, reason: &str) -> String {
         match self.operation {

@@ -23,7 +23,12 @@ fn cases() -> Vec<Case> {
             "a_pulled_image_is_listed_once_and_pruned_once_replaced",
             pulled,
         ),
-        case("a_loaded_image_is_listed_once", loaded),
+        case("a_loaded_image_is_listed_once", |lab| {
+            loaded(lab, Before::OnNoNode)
+        }),
+        case("a_load_recognises_an_image_that_one_node_has", |lab| {
+            loaded(lab, Before::OnOneNode)
+        }),
         case("disk_checks_do_not_show_in_counts_or_prunes", hidden_checks),
         case("info_reports_mixed_image_stores", warned),
         case(
@@ -151,7 +156,13 @@ fn pulled(lab: &Lab) -> Result<()> {
     cluster.ok(&format!("rmi {name}:1")).map(drop)
 }
 
-fn loaded(lab: &Lab) -> Result<()> {
+/// Where an image is before it is loaded.
+enum Before {
+    OnNoNode,
+    OnOneNode,
+}
+
+fn loaded(lab: &Lab, before: Before) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("it.tar");
@@ -160,7 +171,12 @@ fn loaded(lab: &Lab) -> Result<()> {
     let own = lab.host(0);
     own.docker(&["import", "-c", "LABEL prunable=1", &file, "it:1"])?;
     own.docker(&["save", "-o", &file, "it:1"])?;
-    own.docker(&["rmi", "it:1"])?;
+    match before {
+        Before::OnNoNode => drop(own.docker(&["rmi", "it:1"])?),
+        Before::OnOneNode => {
+            cluster.wait_for_output("images --format {{.Tag}} it", "1", WAIT_TIMEOUT)?
+        }
+    }
     cluster.ok(&format!("load -i {file}"))?;
     cluster.assert_output("images --format {{.Tag}} it", "1")?;
     cluster.assert_output(DANGLING, "")?;

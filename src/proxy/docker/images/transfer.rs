@@ -3,7 +3,7 @@
 //! One task per node reports progress, which is merged into one stream. Down nodes are skipped and reported. An import
 //! runs on one node only, since each node would assign a different ID.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -244,7 +244,7 @@ async fn on_one(
     }
     let commit = async move {
         host.reread(ListKind::Images).await;
-        tag_commit.commit_tags().await;
+        tag_commit.commit_tags(&[]).await;
     };
     if starts == ResponseStart::Done {
         commit.await;
@@ -275,13 +275,33 @@ impl TagCommit {
         }
     }
 
-    async fn commit_tags(self) {
-        let hosts = self.before.iter().rev();
-        let moves: Vec<_> = hosts
-            .filter_map(|(host, before)| Some(moved(before.as_ref()?, &host.images())))
-            .collect();
+    /// Returns the tags that each node has got, with their images there. `succeeded` has the indexes of the nodes that are
+    /// known to have completed the request.
+    fn moves(&self, succeeded: &[usize]) -> Vec<BTreeMap<String, String>> {
+        let moved_on = |(host, before): &(Arc<Host>, Option<Arc<Images>>)| {
+            let moved = before.as_ref().map(|before| moved(before, &host.images()));
+            moved.unwrap_or_default()
+        };
+        let mut moves: Vec<_> = self.before.iter().map(moved_on).collect();
+        if !self.name.is_empty() {
+            return moves;
+        }
+        // A node that already had an image of the archive shows no change, but may have another ID for it.
+        let loaded: BTreeSet<_> = moves.iter().flat_map(BTreeMap::keys).cloned().collect();
+        for (index, ((host, _), moves)) in self.before.iter().zip(&mut moves).enumerate() {
+            if succeeded.contains(&index) {
+                let images = host.images();
+                let with_id = |tag: &String| Some((tag.clone(), images.named(tag)?.id.clone()));
+                moves.extend(loaded.iter().filter_map(with_id));
+            }
+        }
+        moves
+    }
+
+    async fn commit_tags(self, succeeded: &[usize]) {
+        let moves = self.moves(succeeded);
         // If nodes disagree, the first wins.
-        let mut tags: BTreeMap<_, _> = moves.iter().flatten().collect();
+        let mut tags: BTreeMap<_, _> = moves.iter().rev().flatten().collect();
         // An image that the node already had has not moved there. The cluster may still have used another image for the
         // tag.
         let named = self.before.iter().find_map(|(host, _)| {
@@ -526,7 +546,8 @@ async fn on_all(
                 return Some((data(&lines), Some(rest)));
             }
         }
-        tag_commit.commit_tags().await;
+        let succeeded = merger.succeeded();
+        tag_commit.commit_tags(&succeeded).await;
         let (last, error) = merger.finish();
         let mut bytes = joined(&last);
         if let Some(error) = error {
