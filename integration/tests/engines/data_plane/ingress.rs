@@ -161,7 +161,12 @@ pub(crate) fn lifecycle(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.flotilla("settings node-ingress=all")?.ok()?;
     lab.each(serves)?;
     cluster.ok("service rm web")?;
-    cluster.ok("create --name old -p 8080:80 -e constraint:node==host2 nginx")?;
+    // The service keeps the first container from starting, so that closes nothing. The second could still start.
+    cluster.ok("create --name refused -p 8080:80 -e constraint:node==host3 nginx")?;
+    let address = second.address();
+    cluster.ok(&format!(
+        "create --name old -p {address}:8080:80 -e constraint:node==host2 nginx"
+    ))?;
     service(
         cluster,
         "web",
@@ -169,9 +174,10 @@ pub(crate) fn lifecycle(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     )?;
     wait::until_true("a warning about the container's port", TIMEOUT, || {
         let warnings = cluster.ok("info -f {{.Warnings}}")?;
-        Ok(warnings.contains("port 8080/tcp of service web is not open on host2"))
+        Ok(warnings.contains("port 8080/tcp of service web is not open on host2:"))
     })?;
-    cluster.ok("rm old")?;
+    serves(third)?;
+    cluster.ok("rm old refused")?;
     lab.each(serves)?;
     cluster.flotilla("node rm host3")?.ok()?;
     agents::wait_until_removed(third)?;
