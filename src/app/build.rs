@@ -1,4 +1,4 @@
-//! Builds the programs that run on nodes (`src/switch`, `src/keeper`) for `switch_image.rs` to embed.
+//! Builds the programs that run on nodes (`src/node/switch`, `src/node/keeper`) for `switch_image.rs` to embed.
 //!
 //! They run in otherwise empty containers, so they are linked statically. That takes a nested build with an explicit
 //! `--target`, because static linking flags would break procedural macros. A release build gives each package its own
@@ -26,12 +26,11 @@ const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 fn main() {
     for path in [
         "build.rs",
-        "../switch",
-        "../agent",
-        "../balancer",
-        "../keeper",
-        "../sockets",
-        "../tunnel",
+        "../node",
+        "../shared/agent",
+        "../shared/balancer",
+        "../shared/protocol",
+        "../shared/sockets",
         "../../Cargo.toml",
         "../../Cargo.lock",
     ] {

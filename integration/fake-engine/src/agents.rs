@@ -3,8 +3,8 @@
 //! **Invariant**: as with real ones, the key passes to a successor and is lost with the last container.
 
 use api_compat::protocol::stream::{Header, Stream};
-use flotilla_switch_protocol::agent::{Keys, Kind, Partial, Phase, PublicKey, Report, Request};
-use flotilla_switch_protocol::{ingress, keeper, tunnel};
+use flotilla_protocol::agent::{Keys, Kind, Partial, Phase, PublicKey, Report, Request};
+use flotilla_protocol::{ingress, keeper, tunnel};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_switch_protocol::{Configuration, resolv_conf};
+use flotilla_protocol::{Configuration, resolv_conf};
 use serde_json::Value;
 use tokio::sync::mpsc;
 

@@ -1,7 +1,7 @@
 //! Lets a simulation play the keeper on an engine.
 
-use flotilla_switch_protocol::agent::{Kind, Phase};
-use flotilla_switch_protocol::keeper::{Configuration, Status};
+use flotilla_protocol::agent::{Kind, Phase};
+use flotilla_protocol::keeper::{Configuration, Status};
 use serde_json::json;
 
 use crate::{ApiError, Container, Engine};

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use flotilla_switch_protocol::Subnet;
+use flotilla_protocol::Subnet;
 use serde_json::Value;
 
 use crate::{ApiError, Engine, State, pairs, render, text};

@@ -3,8 +3,8 @@
 //! **Invariant**: a configuration with an older revision is ignored.
 
 use api_compat::extensions::labels;
-use flotilla_switch_protocol::configuration::VARIABLE;
-use flotilla_switch_protocol::{Configuration, Report, SwitchRequest};
+use flotilla_protocol::configuration::VARIABLE;
+use flotilla_protocol::{Configuration, Report, SwitchRequest};
 use serde_json::Value;
 
 use crate::Engine;

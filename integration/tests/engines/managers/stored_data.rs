@@ -1,4 +1,4 @@
-//! Managers that use the fixtures in `src/peers/tests/stored`.
+//! Managers that use the fixtures in `src/manager/peers/tests/stored`.
 //!
 //! **Invariant**: a manager on a stored data directory runs in an empty network namespace, so its addresses reach nothing.
 
@@ -194,7 +194,7 @@ fn manager_on(release: &str, directory: &str, arguments: &[&str]) -> Result<Flot
 /// Copies one directory of a release's fixture to a new directory.
 fn unpack(release: &str, directory: &str, to: &Path) -> Result<()> {
     let archive = format!(
-        "{}/../src/peers/tests/stored/{release}.tar.gz",
+        "{}/../src/manager/peers/tests/stored/{release}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     fs::create_dir(to)?;

@@ -1,0 +1,358 @@
+//! Plans the ingress of each node.
+//!
+//! A node needs one if the `node-ingress` setting selects it, or as a relay while any service is encrypted.
+//!
+//! **Invariant**: only selected nodes get the keys of certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api_compat::swarm::task_spec::Placement;
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{Availability, NodeId, Service, ServiceFile};
+use flotilla_protocol::agent::{Kind, Partial as _, PublicKey};
+use flotilla_protocol::ingress::{
+    Certificate, CertificateName, Configuration, Node, Port, PortId, RoutesVersion, ShortId, Tls,
+};
+use flotilla_state::AGENTS;
+
+use super::{Plan, hash};
+use crate::overlay::Program;
+use crate::view::services::nodes_needing_port;
+use crate::view::{View, overlay};
+use crate::{acme, routing, scheduler};
+
+/// How long relays still accept the managers' key from before a rotation. The managers switch within seconds, and the
+/// rest allows for the clock of a new leader.
+const KEY_OVERLAP: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
+
+/// Returns the earlier generations whose keys relays must still accept.
+pub fn former_generations(view: &View<'_>) -> Vec<usize> {
+    let all = view.cluster.key_rotations().iter().enumerate();
+    let recent = all.filter(|(_, next)| view.now.duration_since(next.at) < KEY_OVERLAP);
+    recent.map(|(generation, _)| generation).collect()
+}
+
+/// A plan that still lacks the secrets.
+#[derive(Debug, Default)]
+pub struct Draft {
+    /// The secrets that hold the certificates.
+    pub secrets: BTreeMap<CertificateName, Arc<ServiceFile>>,
+    shared: Configuration,
+    needs_relay: bool,
+    /// See [`RoutesVersion::planned`].
+    planned: i64,
+    nodes: BTreeMap<NodeId, Part>,
+}
+
+/// The configuration of one node. Most of it is shared with the others.
+#[derive(Debug, Clone)]
+pub struct NodeConfiguration {
+    shared: Arc<Shared>,
+    node: NodeId,
+    part: Part,
+}
+
+#[derive(Debug)]
+struct Shared {
+    configuration: Configuration,
+    hash: u64,
+    routed: BTreeSet<ShortId>,
+}
+
+#[derive(Debug, Clone, Default, serde::Serialize)]
+struct Part {
+    is_selected: bool,
+    is_draining: bool,
+    /// The ports that the node's containers publish.
+    reserved: BTreeSet<PortId>,
+}
+
+/// Returns the nodes that need an ingress, each with whether it opens the published ports. Includes those that cannot
+/// run one.
+pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
+    if view.cluster.feature_level() < AGENTS || publishers(view).next().is_none() {
+        return BTreeMap::new();
+    }
+    let unfit = view.policy().node_ingress.clone().map(|constraints| {
+        scheduler::unfit_for(
+            view,
+            &Placement {
+                constraints,
+                ..Placement::default()
+            },
+        )
+    });
+    let needs_relay = needs_relay(view);
+    let nodes = view.cluster.nodes().map(|node| {
+        (
+            node.id,
+            unfit.as_ref().is_some_and(|it| !it.contains(&node.id)),
+        )
+    });
+    nodes
+        .filter(|(_, is_selected)| *is_selected || needs_relay)
+        .collect()
+}
+
+impl Draft {
+    /// Drafts the plan. Returns `None` while the addresses of some nodes are unknown.
+    pub fn of(view: &View<'_>) -> Option<Self> {
+        let mut draft = Self::default();
+        for (node, is_selected) in wanted_nodes(view) {
+            let (known, seen) = (view.cluster.node(node)?, view.inventory.node(node));
+            // Another manager may have the program for this node's architecture.
+            let has_agent = !view
+                .inventory
+                .switches
+                .agents(node, Kind::Ingress)
+                .is_empty();
+            if seen.is_some_and(|it| {
+                has_agent || overlay::program_obstacle(view, it, Program::Agents).is_none()
+            }) {
+                let part = Part {
+                    is_selected,
+                    is_draining: known.availability == Availability::Drain
+                        || known.maintained_until > Some(view.now),
+                    reserved: BTreeSet::new(),
+                };
+                draft.nodes.insert(node, part);
+            }
+        }
+        for (node, container) in unobserved(view) {
+            view.inventory.node(node)?;
+            draft.shared.unobserved.insert(container);
+        }
+        if draft.nodes.is_empty() {
+            return Some(draft);
+        }
+        draft.planned = view.cluster.monotonic_time().as_millisecond();
+        draft.needs_relay = needs_relay(view);
+        draft.shared.health_port = view.policy().ingress_health_port;
+        draft.shared.nodes = remote_nodes(view);
+        let ports: BTreeSet<_> = publishers(view).flat_map(|it| ports_of(it)).collect();
+        for id in ports {
+            if let Some(port) =
+                routing::service_port(view.cluster, id, |it| running(view, it).cloned().collect())
+            {
+                draft.add(view, port);
+            }
+        }
+        Some(draft)
+    }
+
+    /// Completes the plan.
+    pub fn finish(
+        mut self,
+        certificates: Vec<Certificate>,
+        manager_key: PublicKey,
+        former_keys: Vec<PublicKey>,
+    ) -> Plan {
+        if self.needs_relay {
+            self.shared.former_manager_keys = former_keys;
+        }
+        self.shared.certificates = certificates;
+        self.shared.manager_key = self.needs_relay.then_some(manager_key);
+        let shared = Shared::new(self.shared, Some(self.planned));
+        let nodes = self.nodes.into_iter().map(|(node, part)| {
+            let shared = Arc::clone(&shared);
+            (
+                node,
+                super::Configuration::Ingress(NodeConfiguration { shared, node, part }),
+            )
+        });
+        nodes.collect()
+    }
+
+    fn add(&mut self, view: &View<'_>, port: Port) {
+        for node in nodes_needing_port(view, routing::protocol_of(port.id), port.id.number) {
+            if let Some(part) = self.nodes.get_mut(&node) {
+                part.reserved.insert(port.id);
+            }
+        }
+        for http in port.services.iter().flat_map(|it| &it.http) {
+            let Some(tls) = &http.tls else { continue };
+            for host in http.routes.iter().map(|route| &*route.host).chain([""]) {
+                let name = tls.certificate_for(host);
+                self.secrets
+                    .extend(routing::certificate(view.cluster, &name).map(|it| (name, it)));
+            }
+            if let Tls::Acme(directory) = tls {
+                let thumbprint = acme::thumbprint(view.cluster, directory);
+                self.shared
+                    .acme_accounts
+                    .extend(thumbprint.map(|it| (directory.clone(), it)));
+            }
+        }
+        self.shared.ports.push(port);
+    }
+}
+
+impl Shared {
+    fn new(mut configuration: Configuration, planned: Option<i64>) -> Arc<Self> {
+        let hash = hash(&configuration);
+        configuration.routes = planned.map(|planned| RoutesVersion { planned, hash });
+        let services = configuration.ports.iter().flat_map(|it| &it.services);
+        let routed = services.flat_map(|it| &it.backends).filter(|it| it.accepts);
+        Arc::new(Self {
+            routed: routed.map(|it| it.container).collect(),
+            hash,
+            configuration,
+        })
+    }
+}
+
+impl NodeConfiguration {
+    /// Returns the configuration that closes all ports of an ingress before it is removed.
+    pub fn closing(node: NodeId) -> Self {
+        Self {
+            shared: Shared::new(Configuration::default(), None),
+            node,
+            part: Part::default(),
+        }
+    }
+
+    /// Returns true if new clients may be routed to the container.
+    pub fn routes_to(&self, container: ShortId) -> bool {
+        self.part.is_selected && self.shared.routed.contains(&container)
+    }
+
+    /// Returns true if the node opens this published port.
+    pub fn opens(&self, port: PortId) -> bool {
+        self.is_open(port)
+            && self
+                .shared
+                .configuration
+                .ports
+                .iter()
+                .any(|it| it.id == port)
+    }
+
+    /// Returns true if a client of this node could wait for a service that is scaled to zero.
+    pub fn has_sleeping_service(&self) -> bool {
+        let mut services = self
+            .shared
+            .configuration
+            .ports
+            .iter()
+            .flat_map(|it| &it.services);
+        self.part.is_selected
+            && services.any(|it| it.wakes && !it.backends.iter().any(|task| task.accepts))
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.shared.configuration.is_complete()
+    }
+
+    pub(super) fn has_relay(&self) -> bool {
+        self.shared.configuration.manager_key.is_some()
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        hash(&(self.shared.hash, &self.part))
+    }
+
+    pub(super) fn expand(&self) -> Configuration {
+        let mut all = self.shared.configuration.clone();
+        let ports = all
+            .ports
+            .iter()
+            .map(|it| it.id)
+            .chain([PortId::tcp(all.health_port)]);
+        all.closed = ports.filter(|port| !self.is_open(*port)).collect();
+        (all.node, all.is_draining) = (self.node.to_string(), self.part.is_draining);
+        if !self.part.is_selected {
+            all.certificates.clear();
+        }
+        all
+    }
+
+    fn is_open(&self, port: PortId) -> bool {
+        self.part.is_selected && !self.part.reserved.contains(&port)
+    }
+}
+
+/// Returns the services with ingress ports.
+pub(super) fn publishers<'a>(view: &View<'a>) -> impl Iterator<Item = &'a Arc<Service>> {
+    view.cluster.services().filter(|service| {
+        let is_held = |port: PortId| {
+            view.cluster
+                .service_at(routing::protocol_of(port), port.number)
+                .is_some()
+        };
+        ports_of(service).any(is_held)
+    })
+}
+
+/// Returns the running containers of a service.
+pub(super) fn running<'a>(
+    view: &'a View<'a>,
+    service: &Service,
+) -> impl Iterator<Item = &'a Arc<Container>> {
+    let containers = view
+        .cluster
+        .tasks_of(service.id)
+        .filter_map(|task| view.container_of_task(task));
+    containers.filter(|it| it.state == RunState::Running)
+}
+
+/// Returns a node's address, unless it is valid only on the manager's machine.
+pub(crate) fn remote_address<'a>(view: &View<'a>, node: NodeId) -> Option<&'a str> {
+    let address = routing::address_of(&view.inventory.node(node)?.info)?;
+    let is_local = address == "localhost"
+        || address
+            .parse()
+            .is_ok_and(|it: IpAddr| it.is_loopback() || it.is_unspecified());
+    (!is_local).then_some(address)
+}
+
+fn remote_nodes(view: &View<'_>) -> BTreeMap<String, Node> {
+    let nodes = view.cluster.nodes().filter_map(|node| {
+        let address = remote_address(view, node.id)?.to_owned();
+        Some((
+            node.id.to_string(),
+            Node {
+                address,
+                key: routing::relay_key(view.cluster, node.id),
+            },
+        ))
+    });
+    nodes.collect()
+}
+
+/// Includes the ports of the previous spec, which stay open during an update.
+pub(super) fn ports_of(service: &Service) -> impl Iterator<Item = PortId> {
+    let ports = service
+        .previous
+        .iter()
+        .chain([&service.spec])
+        .flat_map(|spec| &spec.ports);
+    ports
+        .filter(|it| it.is_ingress)
+        .filter_map(|it| routing::port_id(it.protocol, it.published))
+}
+
+pub(super) fn needs_relay(view: &View<'_>) -> bool {
+    let has_relay = |(node, _)| routing::relay_key(view.cluster, node).is_some();
+    unobserved(view).any(has_relay)
+        || publishers(view).any(|service| {
+            let mut ports = running(view, service).flat_map(|it| it.ingress.iter().flatten());
+            routing::is_encrypted(view.cluster, service) || ports.any(|port| port.is_private)
+        })
+}
+
+/// Returns the tasks that may be serving, on nodes that have not listed their containers since this manager started.
+fn unobserved<'a>(view: &'a View<'a>) -> impl Iterator<Item = (NodeId, ShortId)> {
+    let tasks = publishers(view).flat_map(|it| view.cluster.tasks_of(it.id));
+    tasks.filter(|task| task.is_live()).filter_map(|task| {
+        let placement = view.placement_of_task(task)?;
+        let (node, container) = (placement.node, placement.container?);
+        let is_known = view.is_listed(node)
+            || view
+                .container_of_task(task)
+                .is_some_and(|it| it.ingress.is_some())
+            || view.cluster.node(node).is_none_or(|it| it.is_down());
+        (!is_known).then(|| (node, ShortId::of(container.as_bytes())))
+    })
+}

@@ -1,0 +1,301 @@
+//! Explains the problems of agents, and warns about traffic in clear text.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use flotilla_model::admin_api::{NetworkCheck, NetworkProblem};
+use flotilla_model::{NodeId, Protocol};
+use flotilla_protocol::ingress::{self, PortId, RELAY_PORT};
+use flotilla_protocol::tunnel::{self, LinkState, PORT};
+
+use super::ingress::{needs_relay, ports_of, publishers, remote_address, running, wanted_nodes};
+use super::{Report, Status};
+use crate::overlay::{Program, problem, problems};
+use crate::routing;
+use crate::view::services::nodes_needing_port;
+use crate::view::{View, overlay};
+
+/// The limit for warnings about the nodes' ingress.
+const MAX_WARNINGS: usize = 10;
+
+/// Returns the warnings about the nodes' ingress. `reports` has an entry for each node with an agent.
+pub fn ingress_warnings(
+    view: &View<'_>,
+    reports: &BTreeMap<NodeId, Option<Report>>,
+) -> Vec<String> {
+    let wanted = wanted_nodes(view);
+    let mut warnings = match wanted.values().any(|is_selected| *is_selected) {
+        true => [
+            own_port_warnings(view),
+            reserved_port_warnings(view, &wanted),
+        ]
+        .concat(),
+        false => Vec::new(),
+    };
+    for seen in view
+        .inventory
+        .nodes_by_name()
+        .into_iter()
+        .filter(|it| it.is_up())
+    {
+        let (node, name) = (seen.info.id, &seen.info.name);
+        if !wanted.is_empty() && !view.is_single() && remote_address(view, node).is_none() {
+            warnings.push(format!("other nodes cannot reach the tasks of node {name}: run `flotilla node update {name} --address IP`"));
+        }
+        if !wanted.contains_key(&node) {
+            continue;
+        }
+        let obstacle = overlay::program_obstacle(view, seen, Program::Agents);
+        warnings.extend(obstacle.map(|why| format!("node {name} has no ingress: {why}")));
+        match reports.get(&node) {
+            Some(Some(report)) => {
+                warnings.extend(
+                    report
+                        .error
+                        .iter()
+                        .map(|why| format!("the ingress of node {name} {why}")),
+                );
+                warnings.extend(
+                    Status::of_ingress(report)
+                        .into_iter()
+                        .flat_map(|it| status_warnings(view, node, it)),
+                );
+            }
+            Some(None) => warnings.push(format!("the ingress of node {name} does not respond")),
+            None => {}
+        }
+    }
+    if warnings.len() > MAX_WARNINGS {
+        let more = warnings.split_off(MAX_WARNINGS).len();
+        warnings.push(format!("{more} more problems with the ingress of nodes"));
+    }
+    warnings
+}
+
+/// Returns the warnings about services that publish a port which the ingress needs itself.
+fn own_port_warnings(view: &View<'_>) -> Vec<String> {
+    let publisher = |port| {
+        let service = view.cluster.services_at(Protocol::Tcp, port).next()?;
+        Some(&service.name)
+    };
+    let port = view.policy().ingress_health_port;
+    let health = publisher(port).map(|name| {
+        format!("nodes have no health URL, because service {name} publishes port {port}: change ingress-health-port")
+    });
+    let relay = publisher(RELAY_PORT).filter(|_| needs_relay(view)).map(|name| {
+        format!("port {RELAY_PORT}/tcp of service {name} is not open on nodes, because encrypted ingress uses it: publish another port")
+    });
+    health.into_iter().chain(relay).collect()
+}
+
+/// Returns the warnings about the ports that a selected node leaves to one of its containers.
+fn reserved_port_warnings(view: &View<'_>, wanted: &BTreeMap<NodeId, bool>) -> Vec<String> {
+    let ports: BTreeSet<_> = publishers(view).flat_map(|it| ports_of(it)).collect();
+    let warning = |port: PortId| {
+        let protocol = routing::protocol_of(port);
+        let service = &view.cluster.services_at(protocol, port.number).next()?.name;
+        let nodes = nodes_needing_port(view, protocol, port.number).into_iter();
+        let nodes = view.node_names(nodes.filter(|it| wanted.get(it) == Some(&true)));
+        (!nodes.is_empty()).then(|| {
+            format!("port {port} of service {service} is not open on {nodes}: a container publishes it there, even while stopped")
+        })
+    };
+    ports.into_iter().filter_map(warning).collect()
+}
+
+fn status_warnings(view: &View<'_>, node: NodeId, status: &ingress::Status) -> Vec<String> {
+    let name = view.node_name(node);
+    let blocked = status
+        .blocked
+        .iter()
+        .map(|(port, why)| format!("port {port} is not open on node {name}: {why}"));
+    let unreachable = status.unreachable.iter().filter_map(|it| it.parse().ok());
+    let relay = routing::relay_key(view.cluster, node);
+    let (unreachable, unchecked): (Vec<_>, Vec<_>) = unreachable
+        .filter(|it| view.is_up(*it))
+        .partition(|it| relay.is_some() || has_tcp_task(view, *it));
+    let ports = match relay {
+        Some(_) => format!("TCP port {RELAY_PORT}"),
+        None => "the tasks' published ports".to_owned(),
+    };
+    let [unreachable, unchecked] = [unreachable, unchecked].map(|it| view.node_names(it));
+    let unreachable = (!unreachable.is_empty()).then(|| {
+        format!("the ingress of node {name} cannot reach {unreachable}: open {ports} between them")
+    });
+    let unchecked = (!unchecked.is_empty()).then(|| {
+        let port = view.policy().ingress_health_port;
+        format!("the ingress of node {name} cannot check the UDP tasks of {unchecked}: open TCP port {port} between them")
+    });
+    blocked.chain(unreachable).chain(unchecked).collect()
+}
+
+/// Returns true if a task on the node serves a TCP port of the ingress.
+fn has_tcp_task(view: &View<'_>, node: NodeId) -> bool {
+    let containers = view.inventory.on_node(&node);
+    let mut ports = containers.flat_map(|it| it.ingress.iter().flatten());
+    ports.any(|port| port.protocol == Protocol::Tcp)
+}
+
+/// Returns the warnings about networks and ports that should be encrypted.
+pub fn encryption_warnings(view: &View<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for network in view
+        .cluster
+        .networks()
+        .filter(|it| it.is_overlay() && !it.is_encrypted())
+    {
+        let (name, nodes) = (&network.name, overlay::overlay_nodes(view, network));
+        let mut addresses = nodes
+            .iter()
+            .filter_map(|it| overlay::address(view.inventory.node(*it)?));
+        if view.policy().encryption {
+            warnings.push(format!(
+                "network {name} is not encrypted, because it predates encryption=on: recreate it"
+            ));
+        } else if nodes.len() > 1 && addresses.any(is_public) {
+            warnings.push(format!("network {name} is not encrypted, but runs between public addresses: recreate it with --opt encrypted"));
+        }
+    }
+    for service in publishers(view).filter(|it| routing::is_encrypted(view.cluster, it)) {
+        if running(view, service)
+            .flat_map(|it| it.ingress.iter().flatten())
+            .any(|it| !it.is_private)
+        {
+            let name = &service.name;
+            warnings.push(format!("tasks of service {name} still accept unencrypted connections: run `docker service update --force {name}`"));
+        }
+    }
+    warnings
+}
+
+fn is_public(address: Ipv4Addr) -> bool {
+    // Carrier-grade NAT, which VPNs use too.
+    let is_shared = matches!(address.octets(), [100, 64..128, ..]);
+    !(address.is_private() || address.is_link_local() || is_shared)
+}
+
+/// Sets the problems of an encrypted network from the reports of its tunnels, by node name. Their causes replace the
+/// symptoms that the switches see.
+pub fn diagnose_tunnels(check: &mut NetworkCheck, reports: &BTreeMap<String, Report>) {
+    let (mut found, mut rest) = (Vec::new(), check.clone());
+    let members: BTreeSet<_> = reports.keys().collect();
+    for (node, report) in reports {
+        let status = match &report.status {
+            Some(Status::Tunnel(status)) => Some(status),
+            Some(Status::Ingress(_) | Status::Keeper(_) | Status::Sockets(_)) | None => None,
+        };
+        if let Some(why) = status
+            .and_then(|it| it.problem.as_ref())
+            .or(report.error.as_ref())
+        {
+            found.push(problem(
+                format!("the tunnel on {node} has failed: {why}"),
+                "it recovers once the cause is fixed",
+            ));
+            rest.nodes.retain(|it| it.node != *node);
+            continue;
+        }
+        let mut notes = Vec::new();
+        for (peer, link) in status
+            .iter()
+            .flat_map(|it| &it.peers)
+            .filter(|(peer, _)| members.contains(peer))
+        {
+            notes.extend(
+                link.mtu
+                    .filter(|mtu| *mtu < check.mtu)
+                    .map(|mtu| format!("MTU {mtu} to {peer}")),
+            );
+            notes.extend(
+                link.relay
+                    .iter()
+                    .map(|relay| format!("reaches {peer} through {relay}")),
+            );
+            if let Some(cause) = link_problem(node, peer, link) {
+                found.push(cause);
+                rest.paths
+                    .retain(|it| ![(node, peer), (peer, node)].contains(&(&it.from, &it.to)));
+            }
+        }
+        if let Some(entry) = check
+            .nodes
+            .iter_mut()
+            .find(|it| it.node == *node && it.message.is_empty())
+        {
+            entry.message = notes.join(", ");
+        }
+    }
+    found.extend(problems(&rest));
+    check.problems = found;
+}
+
+fn link_problem(node: &str, peer: &str, link: &tunnel::Link) -> Option<NetworkProblem> {
+    match link.state {
+        LinkState::Established | LinkState::Silent => None,
+        LinkState::OneWay => Some(problem(
+            format!("handshakes from {node} do not arrive at {peer}: UDP port {PORT} is closed"),
+            format!("let {} receive it from {node}", link.endpoint.ip()),
+        )),
+        LinkState::Rejected => Some(problem(
+            format!("{node} rejects the handshakes from {peer}: their keys do not match"),
+            format!(
+                "the leader distributes keys once it reaches both engines; also check that {} is the address of {peer}",
+                link.endpoint.ip()
+            ),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn private_and_vpn_addresses_are_not_public() {
+        for (address, expected) in [
+            ("203.0.113.9", true),
+            ("100.128.0.1", true),
+            ("100.100.0.1", false),
+            ("172.16.0.1", false),
+        ] {
+            assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn a_cause_replaces_the_symptom() {
+        let node = |name| json!({"Node": name, "Address": "", "Switch": "", "State": "connected", "Message": ""});
+        let path = |from, to| json!({"From": from, "To": to, "Condition": "silent", "LossPercent": 100, "Hears": false});
+        let check = json!({
+            "ID": "", "Name": "n", "Port": PORT, "MTU": 1440, "WithoutNames": [], "Problems": [],
+            "Nodes": [node("a"), node("b")], "Paths": [path("a", "b"), path("b", "a")],
+        });
+        let report = |peer: &str, state, problem: Option<&str>| {
+            let peers = json!({peer: {"state": state, "endpoint": "10.0.0.2:4794"}});
+            let status =
+                json!({"keys": {"current": "00".repeat(32)}, "problem": problem, "peers": peers});
+            json!({"revision": 1, "phase": "active", "status": status})
+        };
+        for (state, failure, expected) in [
+            ("silent", None, "UDP port 4794 is closed"),
+            ("one_way", None, "from a do not arrive at b"),
+            ("rejected", None, "keys do not match"),
+            (
+                "silent",
+                Some("port in use"),
+                "on a has failed: port in use",
+            ),
+        ] {
+            let reports =
+                json!({"a": report("b", state, failure), "b": report("a", "silent", None)});
+            let mut check = serde_json::from_value(check.clone()).unwrap();
+            diagnose_tunnels(&mut check, &serde_json::from_value(reports).unwrap());
+            assert!(
+                matches!(&check.problems[..], [only] if only.problem.contains(expected)),
+                "{check:?}"
+            );
+        }
+    }
+}

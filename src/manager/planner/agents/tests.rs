@@ -1,0 +1,154 @@
+//! Which nodes get an ingress, and what it may do there.
+
+use flotilla_model::policy_settings::set_policy;
+use flotilla_model::{Resources, ServiceId};
+use flotilla_protocol::agent::PublicKey;
+use flotilla_protocol::ingress::{self as wire, Certificate, PortId, Tls};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::*;
+use crate::view::testing::{World, node};
+
+/// Three nodes with the settings of an upgraded cluster plus `settings`, and a service that publishes `port`.
+fn world(settings: &[(&str, &str)], port: u16) -> World {
+    let mut world = World::swarm(&[Resources::ZERO; 3]);
+    let mut policy = world.cluster.policy().clone();
+    for (key, value) in settings {
+        set_policy(&mut policy, key, value).unwrap();
+    }
+    world.apply(Command::SetPolicy(policy));
+    let ports = json!({"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": port}]});
+    let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "it"}}, "EndpointSpec": ports});
+    let port = json!({"protocol": "tcp", "target": 80, "published": port, "is_ingress": true});
+    let wanted = json!({"spec": spec.to_string(), "ports": [port]});
+    world.apply(Command::AddService {
+        service: ServiceId::from_number(1),
+        name: "web".to_owned(),
+        wanted: serde_json::from_value(wanted).unwrap(),
+    });
+    world
+}
+
+/// Returns the configurations of all nodes with an ingress.
+fn configurations(world: &World) -> Vec<wire::Configuration> {
+    let certificate = Certificate {
+        name: Tls::Secret("site".to_owned()).certificate_for(""),
+        version: String::new(),
+        pem: Secret::default(),
+    };
+    let draft = world.view(ingress::Draft::of).unwrap();
+    let plan = draft.finish(vec![certificate], PublicKey([0; 32]), Vec::new());
+    let complete = |configuration| match configuration {
+        Configuration::Ingress(ingress) => ingress.expand(),
+        Configuration::Tunnel(_) | Configuration::Keeper(_) | Configuration::Sockets(_) => {
+            panic!("not an ingress")
+        }
+    };
+    plan.into_values().map(complete).collect()
+}
+
+#[test]
+fn only_selected_nodes_open_ports_and_get_certificates() {
+    let (second, encryption) = (
+        ("node-ingress", "node.hostname==host2"),
+        ("encryption", "on"),
+    );
+    for (settings, expected) in [
+        (&[][..], &[][..]),
+        (&[("node-ingress", "all")], &[true; 3]),
+        (&[second], &[true]),
+        // The others are only relays.
+        (&[second, encryption], &[false, true, false]),
+        (&[encryption], &[false; 3]),
+    ] {
+        let all = configurations(&world(settings, 8080));
+        assert_eq!(all.len(), expected.len(), "{settings:?}");
+        for (one, is_selected) in all.iter().zip(expected) {
+            let opens = |port| !one.closed.contains(&PortId::tcp(port));
+            let found = [
+                opens(8080),
+                opens(one.health_port),
+                !one.certificates.is_empty(),
+            ];
+            assert_eq!(found, [*is_selected; 3], "{settings:?}");
+            assert_eq!(one.manager_key.is_some(), settings.contains(&encryption));
+        }
+    }
+}
+
+#[test]
+fn the_health_url_fails_until_maintenance_ends() {
+    let mut world = world(&[("node-ingress", "all")], 8080);
+    for (until, expected) in [(Timestamp::MAX, true), (Timestamp::UNIX_EPOCH, false)] {
+        let (node, until) = (node(2), Some(until));
+        world.apply(Command::Maintain { node, until });
+        let found: Vec<_> = configurations(&world)
+            .iter()
+            .map(|it| it.is_draining)
+            .collect();
+        assert_eq!(found, [false, expected, false]);
+    }
+}
+
+#[test]
+fn a_service_on_a_port_of_the_ingress_is_reported() {
+    for (encryption, port, expected) in [
+        ("on", 8080, None),
+        ("off", 4794, None),
+        ("on", 4794, Some("port 4794/tcp of service web is not open")),
+        ("off", 4795, Some("nodes have no health URL")),
+    ] {
+        let world = world(&[("node-ingress", "all"), ("encryption", encryption)], port);
+        let warnings = world.view(|view| problems::ingress_warnings(view, &BTreeMap::new()));
+        assert_eq!(warnings.len(), expected.iter().len(), "{warnings:?}");
+        assert!(
+            warnings
+                .iter()
+                .zip(expected)
+                .all(|(it, start)| it.starts_with(start))
+        );
+    }
+}
+
+#[test]
+fn a_node_cannot_claim_the_key_of_another() {
+    let mut world = world(&[], 8080);
+    let keys = |current, next: Option<u8>| Keys {
+        current: PublicKey([current; 32]),
+        next: next.map(|it| PublicKey([it; 32])),
+    };
+    let change = |world: &World, number, keys| {
+        key_change(&world.cluster, node(number), Kind::Tunnel, Some(keys))
+    };
+    world.apply(change(&world, 1, keys(1, Some(2))).unwrap());
+    assert_eq!(change(&world, 1, keys(1, Some(2))), None);
+    assert_eq!(change(&world, 2, keys(2, None)), None);
+    assert_eq!(change(&world, 2, keys(3, Some(1))), None);
+    assert!(change(&world, 2, keys(3, None)).is_some());
+}
+
+#[test]
+fn relays_accept_the_managers_former_key_for_two_minutes() {
+    let mut world = World::new(1);
+    assert_eq!(world.view(ingress::former_generations), [0; 0]);
+    world.apply(Command::RaiseFeatureLevel {
+        level: flotilla_state::KEY_ROTATION,
+    });
+    world.apply(Command::RotateKeys(flotilla_state::NewKeys {
+        generation: 1,
+        key: flotilla_model::Digest::from_bytes([1; 32]),
+        authority: flotilla_state::Authority {
+            certificate: String::new(),
+            sealed_key: Vec::new(),
+        },
+        revoke_certificates: false,
+    }));
+    for (seconds, expected) in [(119, vec![0]), (120, vec![])] {
+        let former = world.view(|view| {
+            let now = view.cluster.now() + jiff::SignedDuration::from_secs(seconds);
+            ingress::former_generations(&crate::view::View { now, ..*view })
+        });
+        assert_eq!(former, expected);
+    }
+}

@@ -1,0 +1,391 @@
+//! Decides when backups are due, what they contain, and where a snapshot is restored.
+//!
+//! **Invariant**: a restore replaces a volume's data only if the request says so.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api_compat::extensions::labels;
+use api_compat::volumes::create::check_local_name;
+use api_compat::volumes::protection::{BackupSchedule, Options};
+use flotilla_model::{Findings, NodeId, Realm, TeamName, Volume, VolumeSpec};
+use flotilla_protocol::agent::{Kind, Secret};
+use flotilla_protocol::keeper::{
+    Bucket, Consistency, Creation, Location, Retention, Snapshot, Source,
+};
+use flotilla_state::protection;
+use jiff::Timestamp;
+
+use super::{check_interval, consistency, keeper_obstacle, pause_groups};
+use crate::requests::volumes::lookup::find;
+use crate::view::{View, volumes};
+
+const DEFAULT_REGION: &str = "us-east-1";
+/// A backup that takes this long is never reported as slow.
+const MIN_BACKUP_TIME: Duration = Duration::from_mins(1);
+
+/// Returns one volume of each group whose backup is due.
+pub(super) fn due(view: &View<'_>) -> BTreeSet<String> {
+    let all = protection::volumes(view.cluster)
+        .filter(|_| protection::repository(view.cluster).is_some());
+    let (mut groups, mut due) = (BTreeMap::new(), BTreeSet::new());
+    for volume in all.filter(|it| is_due(view, it)) {
+        let name = &volume.spec.name;
+        if !groups.contains_key(name) {
+            let schedule = volume.options().backup;
+            groups.extend(pause_groups(view, |it| it.options().backup == schedule));
+        }
+        due.extend(groups.get(name).and_then(BTreeSet::first).cloned());
+    }
+    due
+}
+
+fn is_due(view: &View<'_>, volume: &Volume) -> bool {
+    let last = volume.protection.backed_up;
+    volume
+        .primary()
+        .is_some_and(|node| view.is_observable(node))
+        && match volume.options().backup {
+            None => false,
+            Some(BackupSchedule::Every(interval)) => has_passed(view.now, last, interval),
+            Some(BackupSchedule::Cron(cron)) => {
+                cron.has_passed(last.unwrap_or(volume.created), view.now)
+            }
+        }
+}
+
+/// Returns true if a volume's backup has been running for so long that it delays the next one.
+pub fn is_slow(volume: &Volume, running: Duration, now: Timestamp) -> bool {
+    running > MIN_BACKUP_TIME
+        && volume
+            .options()
+            .backup
+            .is_some_and(|schedule| match schedule {
+                BackupSchedule::Every(interval) => running > interval,
+                BackupSchedule::Cron(cron) => {
+                    (now.checked_sub(running)).is_ok_and(|began| cron.has_passed(began, now))
+                }
+            })
+}
+
+/// Returns true if something has never happened, or at least `interval` ago.
+pub fn has_passed(now: Timestamp, last: Option<Timestamp>, interval: Duration) -> bool {
+    last.is_none_or(|last| last.checked_add(interval).is_ok_and(|next| next <= now))
+}
+
+/// Returns the volumes of a backup: this one, and those that share its pause and its schedule. With another schedule, a
+/// volume's snapshots would expire too early.
+pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
+    let (name, schedule) = (&volume.spec.name, volume.options().backup);
+    let mut groups = pause_groups(view, |it| {
+        it.spec.name == *name || (schedule.is_some() && it.options().backup == schedule)
+    });
+    let group = groups
+        .remove(name)
+        .unwrap_or_else(|| BTreeSet::from([name.clone()]));
+    let source = |name: String| {
+        let volume = view.cluster.volume(Realm::DEFAULT, &name)?;
+        let (options, mut labels) = (
+            volume.options(),
+            volume.spec.labels.clone().unwrap_or_default(),
+        );
+        labels.extend(volume.protection.labels.clone());
+        labels.extend(volume.protection.overrides.clone());
+        labels.remove(labels::TEAM);
+        labels.extend(
+            volume
+                .team
+                .clone()
+                .map(|team| (labels::TEAM.to_owned(), team.into())),
+        );
+        let source = Source {
+            consistency: options
+                .hook
+                .clone()
+                .map_or_else(|| consistency(&options), Consistency::Hook),
+            check_interval: check_interval(&options),
+            accepts_new_directory: false,
+            has_moved: volume.protection.has_moved,
+            identity: volume.protection.backup_directory.identity.clone(),
+            directory_changes: volume.protection.backup_directory.changes,
+            was_lost: volume.protection.was_lost,
+            // The newer snapshots may all need the data that the trial could not read.
+            retention: (options.keep.map(retention))
+                .filter(|_| !volume.protection.findings.has_failed_trial),
+            created_millis: volume.created.as_millisecond(),
+            labels,
+        };
+        Some((name, source))
+    };
+    group.into_iter().filter_map(source).collect()
+}
+
+/// Adds what a new snapshot shows to the findings of the last backup, which stand until its trial and upkeep have ended.
+pub fn with_warnings(last: &Findings, snapshot: &Snapshot) -> Findings {
+    let new = snapshot
+        .warnings
+        .iter()
+        .filter(|it| !last.problems.contains(it));
+    Findings {
+        problems: last.problems.iter().chain(new).cloned().collect(),
+        has_failed_trial: last.has_failed_trial || snapshot.needs_trial,
+    }
+}
+
+/// Returns the retention of the cluster's state.
+pub fn state_retention() -> Retention {
+    Options::default().keep.map(retention).unwrap_or_default()
+}
+
+const fn retention([last, hourly, daily, weekly, monthly, yearly]: [u16; 6]) -> Retention {
+    Retention {
+        last,
+        hourly,
+        daily,
+        weekly,
+        monthly,
+        yearly,
+    }
+}
+
+/// Parses `s3:[http[s]://]HOST/BUCKET[/PREFIX]`, `s3:[http[s]://]BUCKET.HOST[/PREFIX]` or
+/// `NODE:/PATH`. `keys` are the access key's ID and its secret.
+pub fn parse_location(
+    view: &View<'_>,
+    text: &str,
+    keys: Option<(&str, &str)>,
+    region: Option<&str>,
+) -> Result<Location, String> {
+    let invalid = || {
+        format!("{text:?} is no repository: expected s3:https://HOST/BUCKET/PREFIX or NODE:/PATH")
+    };
+    let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
+    if !kind.eq_ignore_ascii_case("s3") {
+        let is_plain = rest.starts_with('/') && !rest.starts_with("//") && rest.len() > 1;
+        let path = Some(rest.to_owned())
+            .filter(|_| is_plain)
+            .ok_or_else(invalid)?;
+        let node = view.inventory.node_by_reference(kind);
+        let node = node
+            .ok_or_else(|| format!("No such node: {kind}"))?
+            .info
+            .id
+            .to_string();
+        return Ok(Location::Directory { node, path });
+    }
+    let (scheme, rest) = rest
+        .split_once("://")
+        .unwrap_or(("https", rest.trim_start_matches("//")));
+    let (scheme, mut parts) = (
+        scheme.to_ascii_lowercase(),
+        rest.split('/').filter(|it| !it.is_empty()),
+    );
+    let host = parts.next().ok_or_else(invalid)?;
+    // The keeper asks the server whether the host names a bucket.
+    let name = parts
+        .next()
+        .or(host.contains('.').then_some(""))
+        .ok_or_else(invalid)?;
+    if !matches!(&*scheme, "http" | "https") || host.contains('@') {
+        return Err(
+            "an S3 address begins with https:// or http://, and has no credentials".to_owned(),
+        );
+    }
+    let missing = "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+    let (access_key, secret_key) = keys.ok_or(missing)?;
+    let (host, region) = host_and_region(host, region);
+    Ok(Location::S3(Bucket {
+        endpoint: format!("{scheme}://{host}"),
+        name: name.to_owned(),
+        prefix: parts.flat_map(|it| [it, "/"]).collect(),
+        region,
+        access_key: Secret(access_key.trim().to_owned()),
+        secret_key: Secret(secret_key.trim().to_owned()),
+        is_virtual_hosted: false,
+        proxy: None,
+    }))
+}
+
+/// Amazon accepts a bucket's requests only at a host of its region. A region in the host's name wins over the given one.
+fn host_and_region(host: &str, given: Option<&str>) -> (String, String) {
+    let (host, given) = (
+        host.to_ascii_lowercase(),
+        given.map_or(DEFAULT_REGION, str::trim),
+    );
+    let amazons = [".amazonaws.com", ".amazonaws.com.cn"]
+        .iter()
+        .find_map(|it| host.strip_suffix(it));
+    // A bucket's name may come before the label `s3`, or one such as `s3-eu-west-1`.
+    let labels = Vec::from_iter(amazons.into_iter().flat_map(|it| it.split('.')));
+    let is_amazons = labels.iter().any(|it| *it == "s3" || it.starts_with("s3-"));
+    match labels.last().copied().filter(|_| is_amazons) {
+        Some("s3") => (
+            host.replace("s3.amazonaws.", &format!("s3.{given}.amazonaws.")),
+            given.to_owned(),
+        ),
+        Some(last) => (host.clone(), last.trim_start_matches("s3-").to_owned()),
+        None => (host, given.to_owned()),
+    }
+}
+
+/// Decides what is created if a repository is missing. Unless the request says so, only a cluster's first one is.
+pub fn creation(view: &View<'_>, is_requested: Option<bool>) -> Creation {
+    match (is_requested, protection::repository(view.cluster)) {
+        (Some(true), _) => Creation::WithBucket,
+        (None, None) => Creation::Repository,
+        (Some(false), _) | (None, Some(_)) => Creation::Never,
+    }
+}
+
+/// Returns a node for a job that can run anywhere. One that has a keeper is best.
+pub fn any_node(view: &View<'_>) -> Result<NodeId, String> {
+    let nodes = view
+        .inventory
+        .nodes_by_name()
+        .into_iter()
+        .map(|it| it.info.id);
+    let able = nodes.filter(|node| keeper_obstacle(view, *node).is_none());
+    let best = able.min_by_key(|node| {
+        let is_active = view
+            .cluster
+            .node(*node)
+            .is_some_and(|it| it.is_schedulable());
+        (
+            !is_active,
+            view.inventory
+                .switches
+                .agents(*node, Kind::Keeper)
+                .is_empty(),
+        )
+    });
+    best.ok_or_else(|| "no node is up that can copy volumes".to_owned())
+}
+
+/// A request to restore a snapshot.
+#[derive(Debug, Clone, Default)]
+pub struct Restore {
+    /// The volume whose snapshot it is.
+    pub volume: String,
+    /// The start of the snapshot's ID. By default the latest one.
+    pub snapshot: Option<String>,
+    /// The volume to fill.
+    pub to: Option<String>,
+    /// The node of a new volume.
+    pub node: Option<NodeId>,
+    /// Replace the data of an existing volume.
+    pub overwrite: bool,
+}
+
+/// Where a snapshot is restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    /// The volume.
+    pub name: String,
+    /// Its node.
+    pub node: NodeId,
+    /// It exists there, and its data is replaced.
+    pub overwrite: bool,
+}
+
+impl Restore {
+    /// Chooses the target. By default it is a new volume, which has the original name if that is free.
+    pub fn target(&self, view: &View<'_>) -> Result<Target, String> {
+        let node_of = |name: &str| {
+            find(view, name)
+                .one(view, name)
+                .map_err(|it| it.error.message)
+        };
+        let source = node_of(&self.volume)?;
+        let name = match &self.to {
+            Some(name) => name.clone(),
+            None if self.overwrite || source.is_none() => self.volume.clone(),
+            None => format!(
+                "{}-restored-{}",
+                self.volume,
+                view.now.strftime("%Y%m%d-%H%M%S")
+            ),
+        };
+        check_local_name(&name).map_err(|it| it.message)?;
+        let (existing, record) = (node_of(&name)?, view.cluster.volume(Realm::DEFAULT, &name));
+        record.map_or(Ok(()), |it| it.spec.check_protectable())?;
+        if existing.is_some() && !self.overwrite {
+            return Err(format!(
+                "volume {name} exists: --overwrite replaces its data"
+            ));
+        }
+        if let Some((own, _)) = existing
+            .zip(self.node)
+            .filter(|(own, wanted)| own != wanted)
+        {
+            return Err(format!("volume {name} is on node {}", view.node_name(own)));
+        }
+        let node = existing
+            .or(self.node)
+            .or(source.filter(|it| view.is_up(*it)));
+        let node = node.map_or_else(|| any_node(view), Ok)?;
+        if existing.is_none() && volumes::has_any_volume(view, node, &name) {
+            let node = view.node_name(node);
+            return Err(format!(
+                "node {node} still has an earlier volume {name}: choose another --node"
+            ));
+        }
+        let overwrite = existing.is_some();
+        Ok(Target {
+            name,
+            node,
+            overwrite,
+        })
+    }
+
+    /// Returns the owner of the restored volume: that of the snapshot. Fails if the data would go to another team without
+    /// the request naming that team's volume.
+    pub fn owner(
+        &self,
+        view: &View<'_>,
+        target: &Target,
+        snapshot_millis: i64,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Option<TeamName>, String> {
+        let source = view.cluster.volume(Realm::DEFAULT, &self.volume);
+        let recorded = || {
+            let team = labels.get(labels::TEAM)?.parse().ok()?;
+            view.cluster.team(&team).is_ok().then_some(team)
+        };
+        // The volume may have another owner by now, or the name another volume.
+        let owner = match source.filter(|it| it.created.as_millisecond() <= snapshot_millis) {
+            Some(source) => source.team.clone(),
+            None => recorded(),
+        };
+        let Some(existing) = view.cluster.volume(Realm::DEFAULT, &target.name) else {
+            return Ok(owner);
+        };
+        let is_deliberate = target.overwrite && target.name != self.volume;
+        match &existing.team {
+            Some(team) if existing.team != owner && !is_deliberate => Err(format!(
+                "volume {} belongs to team {team}, and the snapshot does not: restore it --to another name",
+                target.name
+            )),
+            team => Ok(team.clone()),
+        }
+    }
+
+    /// Returns the spec of the target. Under another name, it belongs to no project and has no backups of its own.
+    pub fn spec(
+        &self,
+        view: &View<'_>,
+        name: &str,
+        mut labels: BTreeMap<String, String>,
+    ) -> VolumeSpec {
+        if let Some(record) = view.cluster.volume(Realm::DEFAULT, name) {
+            return record.spec.clone();
+        }
+        let is_own =
+            |label: &str| label.starts_with("com.docker.") || label.starts_with(labels::PREFIX);
+        labels.remove(labels::TEAM);
+        labels.retain(|label, _| name == self.volume || !is_own(label));
+        VolumeSpec {
+            labels: Some(labels),
+            ..VolumeSpec::plain(name)
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Decides when a standby copy may be promoted.
+//!
+//! **Invariant**: a copy is promoted only once the volume's node has stopped its writers, is confirmed to be off, or is
+//! reachable and can be told to remove them.
+
+use std::time::Duration;
+
+use flotilla_model::Volume;
+use flotilla_protocol::keeper::CopyStatus;
+use flotilla_protocol::lease::SILENCE;
+
+use super::{Statuses, copy_of, primary_status};
+use crate::view::View;
+
+/// Returns true if a volume should continue on its copy without an operator.
+pub fn is_due(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> bool {
+    let is_lost = volume.primary().and_then(|node| view.lost_in(node)) == Some(Duration::ZERO);
+    is_lost && why_not_automatic(view, statuses, volume).is_none()
+}
+
+/// Returns why the volume of a lost node waits for an operator.
+pub(super) fn why_not_automatic(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Option<String> {
+    let name = &volume.spec.name;
+    let command = format!("`flotilla volume promote {name}` continues on its copy");
+    let copy = match usable_copy(view, statuses, volume) {
+        Ok(copy) => copy,
+        Err(why) => return Some(why),
+    };
+    if let Err(why) = check_intact(statuses, volume) {
+        return Some(why);
+    }
+    match volume.options().max_loss {
+        None => Some(format!("it waits for its node; {command}")),
+        // Only the path to the leader is broken.
+        Some(_) if copy.silence < SILENCE => Some("its node still reaches the standby".to_owned()),
+        Some(limit) if loss(view, volume, &copy) > limit => {
+            Some(format!("its copy is older than max-loss; {command} anyway"))
+        }
+        Some(_) => None,
+    }
+}
+
+/// Returns why the copy of a volume would not be promoted automatically if its node were lost now.
+pub fn why_not_if_lost(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<String> {
+    let limit = volume.options().max_loss?;
+    let copy = check_intact(statuses, volume).and_then(|()| usable_copy(view, statuses, volume));
+    match copy {
+        Ok(copy) => (loss(view, volume, &copy) > limit).then(|| {
+            format!(
+                "the copy of volume {} is older than max-loss",
+                volume.spec.name
+            )
+        }),
+        Err(why) => Some(why),
+    }
+}
+
+/// Returns the period whose writes the copy lacks. Only a node that obeys the lease stops writing when it falls silent.
+pub fn loss(view: &View<'_>, volume: &Volume, copy: &CopyStatus) -> Duration {
+    let age = copy.age.unwrap_or_default();
+    if !can_be_fenced(volume, copy) {
+        return age;
+    }
+    let silence = copy.silence.saturating_add(copy.earlier_silence);
+    // If the node outlived its keeper, nothing has stopped its writers.
+    let node = volume.primary().and_then(|it| view.inventory.node(it));
+    let absence = node
+        .filter(|it| !it.health.may_still_run)
+        .map(|it| match it.is_up() {
+            true => Duration::ZERO,
+            false => view
+                .now
+                .duration_since(it.health.last_seen)
+                .try_into()
+                .unwrap_or_default(),
+        });
+    age.saturating_sub(absence.map_or(silence, |it| it.min(silence)))
+}
+
+fn can_be_fenced(volume: &Volume, copy: &CopyStatus) -> bool {
+    let epoch = volume.protection.standby.map(|it| it.epoch);
+    volume.options().has_fencing && copy.epoch == epoch
+}
+
+/// Returns the status of a volume's copy, or why it cannot be promoted.
+pub fn usable_copy(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Result<CopyStatus, String> {
+    let name = &volume.spec.name;
+    let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
+        return Err(format!("volume {name} has no standby copy"));
+    };
+    let (from, to) = (view.node_name(node), view.node_name(standby.node));
+    let Some(copy) = copy_of(statuses, volume) else {
+        return Err(format!(
+            "node {to}, the standby of volume {name}, does not respond"
+        ));
+    };
+    if copy.age.is_none() {
+        return Err(format!(
+            "the first copy of volume {name} on node {to} is not complete"
+        ));
+    }
+    if can_be_fenced(volume, &copy) || is_off(view, volume) || view.is_up(node) {
+        return Ok(copy);
+    }
+    Err(format!(
+        "node {from} may still write to volume {name}, because it is not fenced: if {from} is off, run `flotilla node \
+         confirm-lost {from}`"
+    ))
+}
+
+/// Fails if the standby has found damage in a volume's copy.
+pub fn check_intact(statuses: &Statuses, volume: &Volume) -> Result<(), String> {
+    copy_of(statuses, volume).map_or(Ok(()), |it| check_copy_intact(&volume.spec.name, &it))
+}
+
+/// The same for any copy of the volume with this name.
+pub fn check_copy_intact(name: &str, copy: &CopyStatus) -> Result<(), String> {
+    match &copy.damage {
+        None => Ok(()),
+        Some(why) => Err(format!(
+            "the standby copy of volume {name} is damaged ({why}): restore a backup, or accept that with `flotilla volume \
+             promote {name} --force`"
+        )),
+    }
+}
+
+/// Fails if an operator should move the volume instead, which loses nothing.
+pub fn check_needed(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Result<(), String> {
+    let name = &volume.spec.name;
+    let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
+        return Ok(());
+    };
+    let primary = primary_status(statuses, volume);
+    if !view.is_up(node) || primary.is_some_and(|it| it.error.is_some()) {
+        return Ok(());
+    }
+    Err(format!(
+        "volume {name} is available on node {}: `flotilla volume move {name} {}` loses no data",
+        view.node_name(node),
+        view.node_name(standby.node)
+    ))
+}
+
+/// Returns true once a copy with this seal may be promoted.
+pub fn is_ready(view: &View<'_>, statuses: &Statuses, volume: &Volume, seal: u64) -> bool {
+    let Some((copy, standby)) = usable_copy(view, statuses, volume)
+        .ok()
+        .zip(volume.protection.standby)
+    else {
+        return false;
+    };
+    let is_unfenced = copy.epoch != Some(standby.epoch);
+    copy.seal == Some(seal) && (copy.is_fenced || is_unfenced || is_off(view, volume))
+}
+
+fn is_off(view: &View<'_>, volume: &Volume) -> bool {
+    let node = volume.primary().and_then(|node| view.cluster.node(node));
+    node.is_some_and(|it| it.confirmed_lost)
+}

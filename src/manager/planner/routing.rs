@@ -1,0 +1,221 @@
+//! Translates services and their tasks into the load balancer's configuration.
+//!
+//! **Invariant**: managers and nodes route alike, because both use these functions.
+
+use std::sync::Arc;
+
+use api_compat::extensions::labels;
+use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::ingress_spec::{self as spec, IngressSpec};
+use api_compat::swarm::service_spec::ServiceSpec;
+use flotilla_model::inventory::{Container, NodeInfo};
+use flotilla_model::{ContainerId, NodeId, Protocol, Scaling, Service, ServiceFile};
+use flotilla_protocol::agent::{self, PublicKey};
+use flotilla_protocol::ingress::{
+    self, Backend, BackendProtocol, CertificateName, Http, PortId, ProxyProtocol, Route, ShortId,
+    Tls,
+};
+use flotilla_state::{Cluster, connections};
+use jiff::Timestamp;
+
+use crate::acme;
+
+const HTTPS: u16 = 443;
+/// A team's service refers to its certificate as `TEAM/SECRET`, so that it never gets another owner's secret of that
+/// name. No secret has this character in its name.
+const TEAM_SEPARATOR: char = '/';
+
+/// Returns a port in the balancer's terms, or `None` if it does not forward the protocol.
+pub fn port_id(protocol: Protocol, number: u16) -> Option<PortId> {
+    let protocol = match protocol {
+        Protocol::Tcp => ingress::Protocol::Tcp,
+        Protocol::Udp => ingress::Protocol::Udp,
+        Protocol::Sctp => return None,
+    };
+    Some(PortId { protocol, number })
+}
+
+/// Returns a port's protocol in the cluster's terms.
+pub fn protocol_of(port: PortId) -> Protocol {
+    match port.protocol {
+        ingress::Protocol::Tcp => Protocol::Tcp,
+        ingress::Protocol::Udp => Protocol::Udp,
+    }
+}
+
+/// Returns the routing of a port that services publish. `tasks_of` lists a service's running containers.
+pub fn service_port(
+    cluster: &Cluster,
+    id: PortId,
+    mut tasks_of: impl FnMut(&Service) -> Vec<Arc<Container>>,
+) -> Option<ingress::Port> {
+    let protocol = protocol_of(id);
+    let publishers = cluster.services_at(protocol, id.number);
+    let mut publishers: Vec<_> = publishers
+        .filter_map(|it| Some((it, it.ingress(protocol, id.number)?.0.entry())))
+        .collect();
+    publishers.sort_by_key(|(service, _)| service.created_at);
+    let (_, first) = publishers.first()?;
+    let (address, is_http) = (
+        first.listen,
+        protocol == Protocol::Tcp && first.is_http(id.number),
+    );
+    if !is_http {
+        publishers.truncate(1);
+    }
+    let services = publishers.into_iter().map(|(service, spec)| {
+        let wakes = service
+            .spec
+            .autoscaled()
+            .is_some_and(Scaling::can_scale_to_zero);
+        let ready_by =
+            connections::startup_deadline(cluster, service.id).or(wakes.then_some(Timestamp::MAX));
+        let (tasks, is_encrypted) = (tasks_of(service), is_encrypted(cluster, service));
+        ingress::Service {
+            id: service.id.to_string(),
+            http: is_http.then(|| http(service, spec)),
+            backends: backends(cluster, &tasks, id, is_encrypted),
+            ready_by: ready_by.map(Timestamp::as_second),
+            wakes,
+        }
+    });
+    Some(ingress::Port {
+        id,
+        address,
+        services: services.collect(),
+    })
+}
+
+/// Returns true if the ingress must reach the service's tasks over encrypted connections.
+pub fn is_encrypted(cluster: &Cluster, service: &Service) -> bool {
+    let mut networks = service
+        .spec
+        .networks
+        .iter()
+        .filter_map(|it| crate::view::called(cluster, &it.target));
+    cluster.policy().encryption || networks.any(|network| network.is_encrypted())
+}
+
+/// Returns the key of a node's relay, if it has one.
+pub fn relay_key(cluster: &Cluster, node: NodeId) -> Option<PublicKey> {
+    Some(
+        cluster
+            .node(node)?
+            .keys
+            .get(&agent::Kind::Ingress)?
+            .keys
+            .current,
+    )
+}
+
+/// Returns the address or name at which a node's published ports are reached.
+pub fn address_of(node: &NodeInfo) -> Option<&str> {
+    node.address
+        .as_deref()
+        .or_else(|| node.endpoint.published_address())
+}
+
+/// Returns the secret that holds a certificate.
+pub fn certificate(cluster: &Cluster, name: &CertificateName) -> Option<Arc<ServiceFile>> {
+    match &name.source {
+        Tls::Secret(secret) => match secret.split_once(TEAM_SEPARATOR) {
+            Some((team, secret)) => {
+                let found = cluster.file_named(Kind::Secret, secret)?;
+                (found.team.as_ref()?.as_str() == team).then(|| Arc::clone(found))
+            }
+            None => cluster.file_named(Kind::Secret, secret).cloned(),
+        },
+        Tls::Acme(directory) => acme::secrets(cluster, directory, &name.host).pop(),
+    }
+}
+
+/// Returns the backends of a service.
+fn backends(
+    cluster: &Cluster,
+    tasks: &[Arc<Container>],
+    id: PortId,
+    is_encrypted: bool,
+) -> Vec<Backend> {
+    let backends = tasks.iter().filter_map(|it| {
+        let backend = task(cluster, it, id, is_encrypted)?;
+        Some((backend, cluster.expects_shutdown(it.host.id)))
+    });
+    avoid_shutdowns(backends.collect())
+}
+
+/// Takes backends, each with whether its node is about to shut down. Those get only the clients that no other takes.
+pub fn avoid_shutdowns(backends: Vec<(Backend, bool)>) -> Vec<Backend> {
+    let has_staying = backends
+        .iter()
+        .any(|(backend, is_leaving)| backend.accepts && backend.is_healthy && !is_leaving);
+    let backends = backends.into_iter().map(|(backend, is_leaving)| {
+        let is_fallback = backend.is_healthy && is_leaving && has_staying;
+        Backend {
+            is_healthy: backend.is_healthy && !is_fallback,
+            is_fallback,
+            ..backend
+        }
+    });
+    backends.collect()
+}
+
+fn task(
+    cluster: &Cluster,
+    container: &Container,
+    id: PortId,
+    is_encrypted: bool,
+) -> Option<Backend> {
+    let mut ports = container.ingress.iter().flatten();
+    let port = ports.find(|port| port_id(port.protocol, port.number) == Some(id))?;
+    let (node, is_healthy) = (
+        container.host.id,
+        connections::is_healthy(cluster, container),
+    );
+    Some(Backend {
+        container: ShortId::of(container.id.as_bytes()),
+        node: node.to_string(),
+        port: port.on_node,
+        direct: port.direct,
+        is_healthy,
+        is_fallback: false,
+        accepts: is_healthy && cluster.accepts_connections(container.id),
+        // A task from before encryption was enabled keeps its clients until its node has a relay.
+        is_relayed: port.is_private || (is_encrypted && relay_key(cluster, node).is_some()),
+        proxy_protocol: proxy_protocol(cluster, container.id),
+    })
+}
+
+/// Returns the PROXY protocol version from the task's own spec, since old and new tasks may differ during an update.
+fn proxy_protocol(cluster: &Cluster, container: ContainerId) -> Option<ProxyProtocol> {
+    let text = cluster.spec_of(connections::task_in(cluster, container)?);
+    let text = text.filter(|text| text.contains(labels::PROXY_PROTOCOL))?;
+    Some(
+        match ServiceSpec::parse(text).ok()?.entry().proxy_protocol? {
+            spec::ProxyProtocol::V1 => ProxyProtocol::V1,
+            spec::ProxyProtocol::V2 => ProxyProtocol::V2,
+        },
+    )
+}
+
+fn http(service: &Service, spec: IngressSpec) -> Http {
+    Http {
+        has_https_port: service.spec.ingress(Protocol::Tcp, HTTPS).is_some() && spec.is_http(HTTPS),
+        trusted_proxies: spec.trusted_proxies().to_vec(),
+        routes: spec
+            .routes
+            .into_iter()
+            .map(|spec::Route { host, path }| Route { host, path })
+            .collect(),
+        tls: spec.tls.map(|tls| match tls {
+            spec::Tls::Secret(name) => Tls::Secret(match &service.team {
+                Some(team) => format!("{team}{TEAM_SEPARATOR}{name}"),
+                None => name,
+            }),
+            spec::Tls::Acme(directory) => Tls::Acme(directory),
+        }),
+        backend_protocol: spec.backend_protocol.map(|version| match version {
+            spec::BackendProtocol::Http1 => BackendProtocol::Http1,
+            spec::BackendProtocol::Http2 => BackendProtocol::Http2,
+        }),
+    }
+}

@@ -1,0 +1,330 @@
+//! Cluster settings. They are replicated, so that all managers make the same decisions.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use flotilla_protocol::Subnet;
+use flotilla_protocol::ingress::HEALTH_PORT;
+use serde::{Deserialize, Serialize};
+
+use crate::files::Limits;
+use crate::monitoring_settings::MonitoringSettings;
+use crate::{HostOptions, Resources};
+
+/// The cluster settings. A container's own settings take precedence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    /// The range for host ports that the cluster chooses.
+    pub random_ports: RandomPorts,
+    /// The strategy that chooses among the nodes that fit.
+    pub strategy: Strategy,
+    /// The largest number of containers on a node whose labels set no limit.
+    pub slots: Option<u32>,
+    /// The CPU and memory that stay free on each node for its system.
+    pub reserve: Resources,
+    /// The extra share of the rest that may be reserved, in thousandths.
+    pub overcommit_per_mille: u64,
+    /// The default resource request.
+    pub default_claim: Resources,
+    /// How to handle creates that break N+1 capacity.
+    pub survive_node_loss: SurviveNodeLoss,
+    /// What happens to containers with a restart policy once their node is lost.
+    pub on_node_loss: OnNodeLoss,
+    /// How long an engine may be unreachable while its host responds, before the node is marked down.
+    pub engine_grace: Duration,
+    /// The time for which nothing is rescheduled after most nodes have become unreachable together.
+    pub outage_grace: Duration,
+    /// The time for which a rescheduled container is kept, stopped, on its former node. Zero removes it at once.
+    pub keep_replaced: Duration,
+    /// How long a node may be unresponsive before it is marked down.
+    pub node_timeout: Duration,
+    /// The address pool for overlay subnets.
+    pub overlay_pool: Subnet,
+    /// The default network driver.
+    pub default_network_driver: NetworkDriver,
+    /// Whether containers are rebalanced automatically.
+    pub rebalance: Rebalance,
+    /// How to handle a bind mount whose source no node has.
+    pub missing_bind: MissingBind,
+    /// The limits for uploading one bound path.
+    pub upload_limits: Limits,
+    /// The options that services may set by the label `com.flotilla.hostconfig`.
+    pub service_hostconfig: HostOptions,
+    /// The constraints that select the nodes which open the ports of services. `None` selects no node.
+    pub node_ingress: Option<Vec<String>>,
+    /// The TCP port of the health URL on those nodes.
+    pub ingress_health_port: u16,
+    /// Whether new overlay networks, and the ingress's connections to tasks, are encrypted.
+    pub encryption: bool,
+    /// Whether the managers' local sockets refuse accounts that are not users, instead of taking them for admins.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_unlisted_users: bool,
+    /// The lifetime of a node's WireGuard key.
+    pub key_rotation: Duration,
+    /// The settings for disks, graphs and alerts.
+    #[serde(skip_serializing_if = "MonitoringSettings::is_default")]
+    pub monitoring: MonitoringSettings,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            random_ports: RandomPorts::default(),
+            strategy: Strategy::default(),
+            slots: None,
+            reserve: Resources::ZERO,
+            overcommit_per_mille: 0,
+            default_claim: Resources::ZERO,
+            survive_node_loss: SurviveNodeLoss::default(),
+            on_node_loss: OnNodeLoss::default(),
+            engine_grace: Duration::from_secs(30),
+            outage_grace: Duration::from_mins(10),
+            keep_replaced: Duration::from_hours(24),
+            node_timeout: Duration::from_secs(3),
+            overlay_pool: Subnet::around(Ipv4Addr::new(10, 128, 0, 0), 9).expect("at most 32 bits"),
+            default_network_driver: NetworkDriver::default(),
+            rebalance: Rebalance::default(),
+            missing_bind: MissingBind::default(),
+            upload_limits: Limits::default(),
+            service_hostconfig: HostOptions::default(),
+            node_ingress: None,
+            ingress_health_port: HEALTH_PORT,
+            encryption: false,
+            refuses_unlisted_users: false,
+            key_rotation: Duration::from_hours(24),
+            monitoring: MonitoringSettings::default(),
+        }
+    }
+}
+
+/// The range of host ports that the cluster chooses from, both ends included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RandomPorts {
+    /// The first port.
+    pub first: u16,
+    /// The last port.
+    pub last: u16,
+}
+
+impl Default for RandomPorts {
+    /// Avoids the ports that engines (from 32768) and outgoing connections take.
+    fn default() -> Self {
+        Self {
+            first: 10_000,
+            last: 29_999,
+        }
+    }
+}
+
+/// The strategy that chooses among the nodes that fit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub enum Strategy {
+    /// The node with the most resources left. Containers spread over the nodes.
+    #[default]
+    Spread,
+    /// The node with the least resources left. Containers fill one node after the other.
+    Binpack,
+    /// Any node.
+    Random,
+}
+
+impl fmt::Display for Strategy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Spread => "spread",
+            Self::Binpack => "binpack",
+            Self::Random => "random",
+        })
+    }
+}
+
+/// An invalid strategy name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not a valid strategy: use spread, binpack or random")]
+pub struct InvalidStrategy(String);
+
+impl FromStr for Strategy {
+    type Err = InvalidStrategy;
+
+    fn from_str(text: &str) -> Result<Self, InvalidStrategy> {
+        let all = [
+            ("spread", Self::Spread),
+            ("binpack", Self::Binpack),
+            ("bin-pack", Self::Binpack),
+            ("random", Self::Random),
+        ];
+        api_compat::extensions::values::keyword(text, &all)
+            .ok_or_else(|| InvalidStrategy(text.to_owned()))
+    }
+}
+
+/// How to handle a create, start or update that breaks N+1 capacity: the ability to lose any one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SurviveNodeLoss {
+    /// No check.
+    #[default]
+    Off,
+    /// A warning: to the client for a create, otherwise in the log.
+    Warn,
+    /// Reject the request.
+    Refuse,
+}
+
+/// What happens to a container once its node is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnNodeLoss {
+    /// Reschedule it on another node.
+    #[default]
+    Move,
+    /// Wait for the node to return.
+    Hold,
+}
+
+/// The default network driver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NetworkDriver {
+    /// All containers of a network are on one node.
+    #[default]
+    Bridge,
+    /// Networks span nodes.
+    Overlay,
+}
+
+/// How to handle node usage that deviates from the strategy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rebalance {
+    /// A warning in `docker info`.
+    #[default]
+    Off,
+    /// Move containers automatically, a few at a time.
+    Auto,
+}
+
+/// How to handle a bind mount whose source no node has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MissingBind {
+    /// Reject the container. The path is probably one on the client's own machine.
+    #[default]
+    Refuse,
+    /// Leave it to the engine, which creates an empty directory for `-v` and compose.
+    Create,
+    /// Upload the client's files, or create a directory if there are none. New clusters start with this.
+    Auto,
+}
+
+impl Policy {
+    /// Returns the settings of a new cluster. [`Self::default`] supplies those that an older release did not store.
+    pub fn of_new_cluster(has_ingress: bool) -> Self {
+        Self {
+            missing_bind: MissingBind::Auto,
+            node_ingress: has_ingress.then(Vec::new),
+            monitoring: MonitoringSettings::of_new_cluster(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if a manager of feature level 4 would not follow these settings.
+    pub fn has_agent_settings(&self) -> bool {
+        self.node_ingress.is_some()
+            || self.encryption
+            || self.ingress_health_port != HEALTH_PORT
+            || self.key_rotation != Self::default().key_rotation
+    }
+
+    /// Returns true if a manager of feature level 3 would not follow these settings.
+    pub fn has_upload_settings(&self) -> bool {
+        self.missing_bind == MissingBind::Auto || self.upload_limits != Limits::default()
+    }
+
+    /// Returns true if a manager of feature level 1 would not follow these settings.
+    pub fn has_newer_settings(&self) -> bool {
+        let Self {
+            on_node_loss,
+            engine_grace,
+            node_timeout,
+            overlay_pool,
+            default_network_driver,
+            rebalance,
+            missing_bind,
+            service_hostconfig,
+            ..
+        } = Self::default();
+        (
+            on_node_loss,
+            engine_grace,
+            node_timeout,
+            overlay_pool,
+            default_network_driver,
+            rebalance,
+            missing_bind,
+            service_hostconfig,
+        ) != (
+            self.on_node_loss,
+            self.engine_grace,
+            self.node_timeout,
+            self.overlay_pool,
+            self.default_network_driver,
+            self.rebalance,
+            self.missing_bind,
+            self.service_hostconfig,
+        )
+    }
+
+    /// Returns true if a manager of feature level 2 would not follow these settings.
+    pub fn has_rescheduling_settings(&self) -> bool {
+        let default = Self::default();
+        (self.outage_grace, self.keep_replaced) != (default.outage_grace, default.keep_replaced)
+    }
+
+    /// Returns the CPU and memory that may be reserved on a node of this size.
+    pub fn allocatable(&self, capacity: Resources) -> Resources {
+        let rest = capacity.saturating_sub(self.reserve);
+        let more = |amount: u64| {
+            let scaled = u128::from(amount) * u128::from(1000 + self.overcommit_per_mille) / 1000;
+            u64::try_from(scaled).unwrap_or(u64::MAX)
+        };
+        Resources::new(more(rest.cpu_nanos), more(rest.memory_bytes))
+    }
+
+    /// Returns a container's resource request, with defaults for unset amounts.
+    pub fn claim(&self, requested: Resources) -> Resources {
+        let or = |requested, default| if requested == 0 { default } else { requested };
+        Resources {
+            cpu_nanos: or(requested.cpu_nanos, self.default_claim.cpu_nanos),
+            memory_bytes: or(requested.memory_bytes, self.default_claim.memory_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overcommit_applies_after_the_system_reserve() {
+        let policy = Policy {
+            reserve: Resources::new(1_000_000_000, 1 << 30),
+            overcommit_per_mille: 500,
+            default_claim: Resources::new(0, 64 << 20),
+            ..Policy::default()
+        };
+        let has = Resources::new(4_000_000_000, 9 << 30);
+        let allocatable = Resources::new(4_500_000_000, 12 << 30);
+        assert_eq!(policy.allocatable(has), allocatable);
+        assert_eq!(policy.allocatable(Resources::ZERO), Resources::ZERO);
+        assert_eq!(Policy::default().allocatable(has), has);
+        let claim = |cpu, memory| policy.claim(Resources::new(cpu, memory));
+        assert_eq!(claim(0, 0), Resources::new(0, 64 << 20));
+        assert_eq!(claim(5, 7), Resources::new(5, 7));
+    }
+}

@@ -1,0 +1,387 @@
+//! Reads and writes a [`Policy`] as text, under the names that flags, the settings file and `flotilla settings` use.
+//!
+//! **Invariant**: every value that is shown can be set.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api_compat::extensions::constraint::Constraint;
+use api_compat::extensions::values as lenient;
+use flotilla_protocol::Subnet;
+use flotilla_protocol::ingress::RELAY_PORT;
+use flotilla_protocol::subnet::BadSubnet;
+
+use crate::parse::{decimal, keyword, read_cpus, read_duration, read_size, switch};
+use crate::{
+    HostOptions, InvalidStrategy, MissingBind, NetworkDriver, OnNodeLoss, Policy, RandomPorts,
+    Rebalance, SMALLEST_SUBNET, Strategy, SurviveNodeLoss,
+};
+
+/// The word for a limit that is not set.
+const NONE: &str = "none";
+
+/// The names of all settings.
+pub const KEYS: [&str; 34] = [
+    "strategy",
+    "slots",
+    "reserve-cpu",
+    "reserve-memory",
+    "overcommit",
+    "default-cpu",
+    "default-memory",
+    "survive-node-loss",
+    "random-ports",
+    "on-node-loss",
+    "engine-grace",
+    "outage-grace",
+    "keep-replaced",
+    "node-timeout",
+    "overlay-pool",
+    "default-network-driver",
+    "rebalance",
+    "missing-bind",
+    "upload-max-size",
+    "upload-max-files",
+    "service-hostconfig",
+    "node-ingress",
+    "ingress-health-port",
+    "encryption",
+    "key-rotation",
+    "unlisted-users",
+    "disk-check-interval",
+    "disk-limit",
+    "image-gc",
+    "log-max-size",
+    "sample-interval",
+    "alert-webhook",
+    "alert-format",
+    "alert-heartbeat",
+];
+
+/// Changes one setting. The error describes the valid values.
+pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), String> {
+    let text = lenient::trim(text);
+    let known = KEYS.iter().find(|known| lenient::is_keyword(key, known));
+    match known.map_or(key, |known| *known) {
+        "strategy" => policy.strategy = strategy(text)?,
+        "slots" if lenient::is_keyword(text, NONE) => policy.slots = None,
+        "slots" => policy.slots = Some(slots(text)?),
+        "reserve-cpu" => policy.reserve.cpu_nanos = read_cpus(text)?,
+        "reserve-memory" => policy.reserve.memory_bytes = bytes(text)?,
+        "overcommit" => policy.overcommit_per_mille = overcommit(text)?,
+        "default-cpu" => policy.default_claim.cpu_nanos = read_cpus(text)?,
+        "default-memory" => policy.default_claim.memory_bytes = bytes(text)?,
+        "survive-node-loss" => policy.survive_node_loss = survive(text)?,
+        "random-ports" => policy.random_ports = random_ports(text)?,
+        "on-node-loss" => policy.on_node_loss = on_node_loss(text)?,
+        "engine-grace" => policy.engine_grace = read_duration(text)?,
+        "outage-grace" => policy.outage_grace = read_duration(text)?,
+        "keep-replaced" => policy.keep_replaced = read_duration(text)?,
+        "node-timeout" => policy.node_timeout = node_timeout(text)?,
+        "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
+        "default-network-driver" => policy.default_network_driver = network_driver(text)?,
+        "rebalance" => policy.rebalance = rebalance(text)?,
+        "missing-bind" => policy.missing_bind = missing_bind(text)?,
+        "upload-max-size" => policy.upload_limits.bytes = bytes(text)?,
+        "upload-max-files" => policy.upload_limits.files = files(text)?,
+        "service-hostconfig" => policy.service_hostconfig = service_hostconfig(text)?,
+        "node-ingress" => policy.node_ingress = node_ingress(text)?,
+        "ingress-health-port" => policy.ingress_health_port = ingress_health_port(text)?,
+        "encryption" => policy.encryption = encryption(text)?,
+        "unlisted-users" => {
+            policy.refuses_unlisted_users = keyword(text, &[("admin", false), ("refuse", true)])?;
+        }
+        "key-rotation" => policy.key_rotation = key_rotation(text)?,
+        known if policy.monitoring.set(known, text)? => {}
+        _ => {
+            let all = KEYS.join(", ");
+            return Err(format!(
+                "`{key}` is not a cluster setting: use one of {all}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns all settings as text, by name.
+pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
+    // An `f64` is precise enough for realistic CPU counts to round-trip.
+    let cpus = |nanos: u64| (nanos as f64 / 1e9).to_string();
+    let (reserve, default) = (policy.reserve, policy.default_claim);
+    let ports = policy.random_ports;
+    let share = policy.overcommit_per_mille;
+    let value = |key: &str| match key {
+        "strategy" => policy.strategy.to_string(),
+        "slots" => policy
+            .slots
+            .map_or_else(|| NONE.to_owned(), |count| count.to_string()),
+        "reserve-cpu" => cpus(reserve.cpu_nanos),
+        "reserve-memory" => memory(reserve.memory_bytes),
+        "overcommit" => (share as f64 / 1000.0).to_string(),
+        "default-cpu" => cpus(default.cpu_nanos),
+        "default-memory" => memory(default.memory_bytes),
+        "survive-node-loss" => match policy.survive_node_loss {
+            SurviveNodeLoss::Off => "off",
+            SurviveNodeLoss::Warn => "warn",
+            SurviveNodeLoss::Refuse => "refuse",
+        }
+        .to_owned(),
+        "on-node-loss" => match policy.on_node_loss {
+            OnNodeLoss::Move => "move",
+            OnNodeLoss::Hold => "hold",
+        }
+        .to_owned(),
+        "engine-grace" => humantime::format_duration(policy.engine_grace).to_string(),
+        "outage-grace" => humantime::format_duration(policy.outage_grace).to_string(),
+        "keep-replaced" => humantime::format_duration(policy.keep_replaced).to_string(),
+        "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
+        "overlay-pool" => policy.overlay_pool.to_string(),
+        "default-network-driver" => match policy.default_network_driver {
+            NetworkDriver::Bridge => "bridge",
+            NetworkDriver::Overlay => "overlay",
+        }
+        .to_owned(),
+        "rebalance" => match policy.rebalance {
+            Rebalance::Off => "off",
+            Rebalance::Auto => "auto",
+        }
+        .to_owned(),
+        "service-hostconfig" => policy.service_hostconfig.name().to_owned(),
+        "node-ingress" => match policy.node_ingress.as_deref() {
+            None => "off".to_owned(),
+            Some([]) => "all".to_owned(),
+            Some(constraints) => constraints.join(","),
+        },
+        "ingress-health-port" => policy.ingress_health_port.to_string(),
+        "encryption" => if policy.encryption { "on" } else { "off" }.to_owned(),
+        "unlisted-users" if policy.refuses_unlisted_users => "refuse".to_owned(),
+        "unlisted-users" => "admin".to_owned(),
+        "key-rotation" => humantime::format_duration(policy.key_rotation).to_string(),
+        "upload-max-size" => memory(policy.upload_limits.bytes),
+        "upload-max-files" => policy.upload_limits.files.to_string(),
+        "missing-bind" => match policy.missing_bind {
+            MissingBind::Auto => "auto",
+            MissingBind::Refuse => "refuse",
+            MissingBind::Create => "create",
+        }
+        .to_owned(),
+        "random-ports" => format!("{}-{}", ports.first, ports.last),
+        _ => policy.monitoring.text(key).unwrap_or_default(),
+    };
+    KEYS.iter()
+        .map(|key| ((*key).to_owned(), value(key)))
+        .collect()
+}
+
+/// Returns the amount in the largest unit of which it is a whole number.
+pub(crate) fn memory(bytes: u64) -> String {
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    let fits = |(_, size): &&(&str, u64)| bytes > 0 && bytes.is_multiple_of(*size);
+    match units.iter().find(fits) {
+        Some((unit, size)) => format!("{}{unit}", bytes / size),
+        None => bytes.to_string(),
+    }
+}
+
+fn bytes(text: &str) -> Result<u64, String> {
+    // `read_size` rejects zero, but can still check its unit.
+    let unit = text
+        .strip_prefix('0')
+        .filter(|unit| !unit.contains(|c: char| c.is_ascii_digit()));
+    match unit {
+        Some(unit) if read_size(&format!("1{unit}")).is_ok() => Ok(0),
+        _ => read_size(text).map(|bytes| bytes as u64),
+    }
+}
+
+fn random_ports(text: &str) -> Result<RandomPorts, String> {
+    let range = lenient::range::<u16>(text).filter(|(first, last)| *first > 0 && first <= last);
+    let range = range.map(|(first, last)| RandomPorts { first, last });
+    range.ok_or_else(|| format!("`{text}` is not a port range such as 10000-29999"))
+}
+
+fn overlay_pool(text: &str) -> Result<Subnet, String> {
+    let pool: Subnet = text.parse().map_err(|error: BadSubnet| error.to_string())?;
+    match pool.bits() {
+        8..=SMALLEST_SUBNET => Ok(pool),
+        _ => Err(format!(
+            "`{text}` must be a subnet from /8 to /{SMALLEST_SUBNET}, such as 10.128.0.0/9"
+        )),
+    }
+}
+
+fn node_ingress(text: &str) -> Result<Option<Vec<String>>, String> {
+    const MAX_BYTES: usize = 4096;
+    if let Ok(is_on) = switch(
+        text,
+        &[("all", true), (NONE, false), ("off", false)],
+        false,
+        true,
+    ) {
+        return Ok(is_on.then(Vec::new));
+    }
+    let usage = "use all, off, or constraints such as node.labels.edge==true";
+    if text.len() > MAX_BYTES || lenient::list(text).next().is_none() {
+        return Err(format!("{usage}, of at most {MAX_BYTES} bytes"));
+    }
+    let constraints = lenient::list(text).map(|one| match Constraint::parse(one) {
+        Ok(parsed) if parsed.is_soft() => Err(format!("`{one}` is only a preference: {usage}")),
+        Ok(_) => Ok(one.to_owned()),
+        Err(error) => Err(format!("{error}: {usage}")),
+    });
+    constraints.collect::<Result<_, _>>().map(Some)
+}
+
+fn ingress_health_port(text: &str) -> Result<u16, String> {
+    let port = text
+        .parse()
+        .ok()
+        .filter(|port| ![0, RELAY_PORT].contains(port));
+    port.ok_or_else(|| format!("`{text}` must be a port from 1 to 65535, other than {RELAY_PORT}"))
+}
+
+fn encryption(text: &str) -> Result<bool, String> {
+    switch(text, &[("on", true), ("off", false)], false, true)
+}
+
+fn key_rotation(text: &str) -> Result<Duration, String> {
+    let lifetime = Some(read_duration(text)?).filter(|it| *it >= Duration::from_secs(5));
+    lifetime.ok_or_else(|| format!("{text} is too short: use 5s or more"))
+}
+
+fn network_driver(text: &str) -> Result<NetworkDriver, String> {
+    use NetworkDriver::{Bridge, Overlay};
+    keyword(text, &[("bridge", Bridge), ("overlay", Overlay)])
+}
+
+fn service_hostconfig(text: &str) -> Result<HostOptions, String> {
+    let all = [HostOptions::All, HostOptions::Resources, HostOptions::None];
+    keyword(text, &all.map(|options| (options.name(), options)))
+}
+
+fn missing_bind(text: &str) -> Result<MissingBind, String> {
+    use MissingBind::{Auto, Create, Refuse};
+    keyword(
+        text,
+        &[("auto", Auto), ("refuse", Refuse), ("create", Create)],
+    )
+}
+
+/// `true` is rejected, since it could mean either `warn` or `refuse`.
+fn survive(text: &str) -> Result<SurviveNodeLoss, String> {
+    use SurviveNodeLoss::{Off, Refuse, Warn};
+    match lenient::boolean(text) {
+        Some(false) => Ok(Off),
+        Some(true) | None => keyword(text, &[("off", Off), ("warn", Warn), ("refuse", Refuse)]),
+    }
+}
+
+fn rebalance(text: &str) -> Result<Rebalance, String> {
+    use Rebalance::{Auto, Off};
+    switch(text, &[("off", Off), ("auto", Auto)], Off, Auto)
+}
+
+fn on_node_loss(text: &str) -> Result<OnNodeLoss, String> {
+    use OnNodeLoss::{Hold, Move};
+    keyword(text, &[("move", Move), ("hold", Hold)])
+}
+
+/// Parses `0.05` or `5%` into thousandths.
+fn overcommit(text: &str) -> Result<u64, String> {
+    let read = match text.strip_suffix('%') {
+        Some(percent) => decimal(percent, 1),
+        None => decimal(text, 3),
+    };
+    let read = read.filter(|share| *share <= 100_000);
+    read.ok_or_else(|| format!("`{text}` must be a share from 0 to 100, as in 0.05 for 5 % more"))
+}
+
+fn strategy(text: &str) -> Result<Strategy, String> {
+    text.parse()
+        .map_err(|error: InvalidStrategy| error.to_string())
+}
+
+fn files(text: &str) -> Result<u64, String> {
+    let count = text
+        .parse()
+        .ok()
+        .filter(|count| (1..=1_000_000).contains(count));
+    count.ok_or_else(|| format!("`{text}` must be a number of files from 1 to 1000000"))
+}
+
+fn slots(text: &str) -> Result<u32, String> {
+    let count = text.parse().ok().filter(|count| *count > 0);
+    count.ok_or_else(|| format!("`{text}` must be a number of containers, 1 or more"))
+}
+
+/// Parses the node timeout. Probes run every second, and a node must miss at least two before it counts as lost.
+fn node_timeout(text: &str) -> Result<Duration, String> {
+    const MIN: Duration = Duration::from_secs(2);
+    match read_duration(text)? {
+        timeout if timeout < MIN => Err(format!(
+            "{text} is too short: nodes are probed once a second; use 2s or more"
+        )),
+        timeout => Ok(timeout),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_round_trip() {
+        let mut policy = Policy::default();
+        for (key, text) in [
+            ("strategy", "binpack"),
+            ("slots", "20"),
+            ("reserve-cpu", "0.5"),
+            ("reserve-memory", "1025MiB"),
+            ("overcommit", "0.05"),
+            ("default-cpu", "0.000000001"),
+            ("default-memory", "100001"),
+            ("survive-node-loss", "warn"),
+            ("random-ports", "4000-5000"),
+            ("on-node-loss", "hold"),
+            ("engine-grace", "1m 30s"),
+            ("outage-grace", "1h"),
+            ("keep-replaced", "0"),
+            ("node-timeout", "1m 2500ms"),
+            ("rebalance", "auto"),
+            ("service-hostconfig", "resources"),
+            (
+                "node-ingress",
+                " node.labels.edge == true, node.role!=manager",
+            ),
+            ("ingress-health-port", "81"),
+            ("encryption", "ON"),
+            ("unlisted-users", " Refuse"),
+            ("key-rotation", "1h"),
+            ("default-network-driver", "overlay"),
+        ] {
+            set_policy(&mut policy, key, text).expect(key);
+        }
+        for policy in [
+            policy.clone(),
+            Policy::default(),
+            Policy::of_new_cluster(true),
+        ] {
+            let mut again = Policy::default();
+            for (key, text) in format_policy(&policy) {
+                set_policy(&mut again, &key, &text).expect(&key);
+            }
+            assert_eq!(again, policy);
+        }
+        for (key, text) in [
+            ("node-ingress", ""),
+            ("node-ingress", "edge"),
+            ("node-ingress", "zone==~a"),
+            ("ingress-health-port", "4794"),
+            ("key-rotation", "1s"),
+        ] {
+            set_policy(&mut policy, key, text).expect_err(text);
+        }
+        let unknown = set_policy(&mut policy, "drain", "1").expect_err("not the cluster's");
+        assert!(unknown.contains("use one of strategy, slots"), "{unknown}");
+    }
+}

@@ -1,0 +1,238 @@
+//! What the cluster records about the backups and standby copies of volumes.
+
+use std::collections::BTreeMap;
+
+use api_compat::extensions::labels;
+use api_compat::volumes::protection::Options;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    LOCAL_DRIVER, NodeId, RequestId, Sealed, Volume, VolumeKind, VolumeLocation, VolumeSpec,
+};
+
+/// The protection of one volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protection {
+    /// Values that replace its [labels](labels::PROTECTION), which cannot change.
+    pub overrides: BTreeMap<String, String>,
+    /// The labels that later requests have given it. They replace its own, and yield to `overrides`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The node that keeps a copy.
+    pub standby: Option<Standby>,
+    /// Identifies the directory that its copies are made from. If that is replaced, the last copy is kept.
+    pub identity: Option<String>,
+    /// The pairing of a promoted copy that its node has yet to turn into the volume. No container is created until then.
+    pub installing: Option<u64>,
+    /// It has changed its node since its last backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_moved: bool,
+    /// The directory in which it has arrived on its node, if it has come from another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arrival: Option<Arrival>,
+    /// The directory that its backups are made from.
+    #[serde(skip_serializing_if = "BackupDirectory::is_empty")]
+    pub backup_directory: BackupDirectory,
+    /// It was lost since its last backup, so what has turned up in its place may be a new, empty volume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_lost: bool,
+    /// When its last backup began.
+    pub backed_up: Option<Timestamp>,
+    /// When a trial restore last succeeded.
+    pub verified: Option<Timestamp>,
+    /// What was wrong after its last backup.
+    #[serde(skip_serializing_if = "Findings::is_empty")]
+    pub findings: Findings,
+    /// Why no container may start with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
+}
+
+/// The directory of a volume that has changed its node. No other one is copied to a standby.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Arrival {
+    /// The node's keeper has yet to report it.
+    Unreported,
+    /// Its identity.
+    In(String),
+}
+
+/// Tells a volume that has moved from one that was created again. Both have a new directory, but the snapshots of the
+/// second must neither hide the earlier ones nor let them expire.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupDirectory {
+    /// Its identity, once the keeper of the volume's present node has reported it.
+    pub identity: Option<String>,
+    /// How often a keeper has reported another one in its place.
+    pub changes: u64,
+}
+
+impl BackupDirectory {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// What was wrong after a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Findings {
+    /// The problems of the snapshot and of the repository.
+    pub problems: Vec<String>,
+    /// A trial restore has failed or is still needed. It follows the next backup, and no snapshot expires until it passes.
+    pub has_failed_trial: bool,
+}
+
+/// Why a volume must not be used. A container would start with no data, or with outdated data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hold {
+    /// Its data is on no node of the cluster.
+    Lost {
+        /// The name of the node that had it.
+        node: String,
+        /// A restore has begun, so a volume of its name on that node may be an empty one.
+        #[serde(default)]
+        is_restoring: bool,
+    },
+    /// Its record comes from a backup of the managers, and it may have moved since.
+    Unconfirmed {
+        /// The lowest [pairing](Standby::pairing) whose promotion the record does not show.
+        since: u64,
+    },
+}
+
+/// The node that keeps a copy of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// The node.
+    pub node: NodeId,
+    /// Distinguishes its copy from those of earlier standbys.
+    pub pairing: u64,
+    /// The epoch of the [lease](flotilla_protocol::lease).
+    pub epoch: u64,
+    /// Identifies the attempt to promote the copy, during which no lease is granted.
+    pub seal: Option<u64>,
+    /// The volume move for which the copy has all data.
+    pub flushed: Option<RequestId>,
+}
+
+/// Where backups go.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRepository {
+    /// Its location, as the user wrote it.
+    pub location: String,
+    /// The node, if it is a directory.
+    pub node: Option<NodeId>,
+    /// Its address, credentials and key.
+    pub access: Sealed,
+    /// The cluster's state is backed up too.
+    pub has_state: bool,
+    /// When that last happened.
+    pub state_saved: Option<Timestamp>,
+    /// When unused data was last deleted.
+    pub pruned: Option<Timestamp>,
+}
+
+impl Protection {
+    /// Returns true if nothing is recorded.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the identity of the directory in which the volume has arrived.
+    pub fn arrived_in(&self) -> Option<String> {
+        match self.arrival.as_ref()? {
+            Arrival::Unreported => None,
+            Arrival::In(identity) => Some(identity.clone()),
+        }
+    }
+}
+
+impl Findings {
+    /// Returns true if nothing was wrong.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl VolumeSpec {
+    /// Fails unless the volume is an ordinary directory of one node.
+    pub fn check_protectable(&self) -> Result<(), String> {
+        let has_options = self.options.as_ref().is_some_and(|it| !it.is_empty());
+        if self.kind() == VolumeKind::OneNode && self.driver == LOCAL_DRIVER && !has_options {
+            return Ok(());
+        }
+        Err(format!(
+            "volume {} cannot have backups or a standby copy: that needs the local driver without options, and no label {}",
+            self.name,
+            labels::VOLUME
+        ))
+    }
+
+    /// Returns true if it has a label that protects it.
+    pub fn has_protection_labels(&self) -> bool {
+        let mut names = self.labels.iter().flat_map(BTreeMap::keys);
+        names.any(|name| labels::PROTECTION.contains(&&**name))
+    }
+}
+
+impl Volume {
+    /// Returns true if it has, or has had, any protection.
+    pub fn is_protected(&self) -> bool {
+        !self.protection.is_empty() || self.spec.has_protection_labels()
+    }
+
+    /// Returns the effective value of a [label](labels::PROTECTION).
+    pub fn option(&self, label: &str) -> Option<&str> {
+        let overridden = self.protection.overrides.get(label);
+        overridden.map(String::as_str).or_else(|| self.label(label))
+    }
+
+    /// Returns the latest value of such a label, even if it is overridden.
+    pub fn label(&self, label: &str) -> Option<&str> {
+        let own = || self.spec.labels.as_ref()?.get(label);
+        let later = self.protection.labels.get(label);
+        later.or_else(own).map(String::as_str)
+    }
+
+    /// Returns its options, or why they have no effect.
+    pub fn checked_options(&self) -> Result<Options, String> {
+        self.spec.check_protectable()?;
+        Options::parse(|label| self.option(label))
+    }
+
+    /// Returns the options in effect.
+    pub fn options(&self) -> Options {
+        let checked = self.is_protected().then(|| self.checked_options().ok());
+        checked.flatten().unwrap_or_default()
+    }
+
+    /// Returns true if it has a standby, or should have one.
+    pub fn is_replicated(&self) -> bool {
+        self.protection.standby.is_some() || self.options().replica.is_some()
+    }
+
+    /// Returns true if it has scheduled backups, a standby or a hold. Only a request that names it removes such a volume.
+    pub fn is_kept_in_prunes(&self) -> bool {
+        self.is_replicated() || self.options().backup.is_some() || self.protection.hold.is_some()
+    }
+
+    /// Returns its node, if its data is there.
+    pub fn primary(&self) -> Option<NodeId> {
+        let is_created = matches!(
+            self.location,
+            VolumeLocation::On {
+                is_created: true,
+                ..
+            }
+        );
+        self.location
+            .bound()
+            .filter(|_| is_created && self.protection.installing.is_none())
+    }
+}
