@@ -3,13 +3,15 @@
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use flotilla_cli::{
     Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, ImportSwarm,
-    Manager, Network, Node, Owner, Plan, Rebalance, Recover, Restore, RotateKeys, Settings,
-    StoredFiles, Team, User, Volume,
+    Manager, Network, Node, Owner, Plan, Rebalance, RotateKeys, Settings, StoredFiles, Team, User,
+    Volume,
 };
 use flotilla_model::admin_api::Build;
 
 use crate::completions::Completions;
 use crate::doctor::Doctor;
+use crate::recover::Recover;
+use crate::restore::Restore;
 use crate::serve::Serve;
 
 /// A cluster of Docker hosts that answers as one Docker Engine

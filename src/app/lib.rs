@@ -7,8 +7,10 @@ mod completions;
 mod doctor;
 mod log_filter;
 mod manager;
+mod recover;
 #[cfg(test)]
 mod reference;
+mod restore;
 mod serve;
 mod switch_image;
 mod systemd;

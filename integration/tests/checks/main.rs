@@ -3,6 +3,7 @@
 mod corpus;
 mod features;
 mod hostile;
+mod layout;
 #[path = "../../fuzz/targets"]
 mod targets {
     pub(crate) mod access;

@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use flotilla_backup::Reader;
 use flotilla_model::admin_api::BACKUP;
-use flotilla_peers::storage::backup::Reader;
 use tempfile::{NamedTempFile, PersistError};
 
 use crate::address::Target;

@@ -6,8 +6,7 @@ use std::io::{self, Write};
 use std::process::Stdio;
 
 use clap::Args;
-use flotilla_dashboard::Role;
-use flotilla_model::admin_api::{DASHBOARD, LINKS, Link, LinkRequest};
+use flotilla_model::admin_api::{DASHBOARD, LINKS, Link, LinkRequest, Role};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 

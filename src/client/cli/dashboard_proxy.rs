@@ -8,11 +8,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_dashboard::Role;
-use flotilla_dashboard::access::{Gate, LinkSecrets, Notice, Session, SignIn, Visitor};
+use flotilla_model::admin_api::Role;
 use flotilla_model::encryption::Seal;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
+use flotilla_signin::{Gate, LinkSecrets, Notice, Session, SignIn, Visitor};
 use flotilla_transport::{Body, full};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;

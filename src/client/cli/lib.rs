@@ -1,7 +1,7 @@
 //! The administrative commands of `flotilla`, one file per command.
 //!
-//! `restore` and `recover` work on a stopped manager's data; the others are clients of a running manager. `serve` is in
-//! `flotilla-app`.
+//! All of them are clients of a running manager. The commands that need a manager's own code are in `flotilla-app`: `serve`,
+//! `restore`, `recover` and `doctor`.
 
 mod address;
 mod alerts;
@@ -35,8 +35,6 @@ mod plan_text;
 mod progress;
 mod rebalance;
 mod rebalance_text;
-mod recover;
-mod restore;
 mod rotate;
 mod rotate_keys;
 mod settings;
@@ -64,8 +62,6 @@ pub use node::Node;
 pub use owner::Owner;
 pub use plan::Plan;
 pub use rebalance::Rebalance;
-pub use recover::Recover;
-pub use restore::Restore;
 pub use rotate::Files;
 pub use rotate_keys::RotateKeys;
 pub use settings::Settings;

@@ -1,7 +1,7 @@
 //! Text output of `flotilla network check`.
 
 use flotilla_model::admin_api::{NetworkCheck, NetworkNode, NetworkPath, SwitchState};
-use flotilla_planner::overlay::protocol::configuration::Condition;
+use flotilla_protocol::configuration::Condition;
 
 use crate::node_table::aligned;
 

@@ -22,7 +22,6 @@ pub mod service;
 pub mod volume;
 pub mod waiting;
 
-pub mod access;
 mod action;
 mod archive;
 mod chart;

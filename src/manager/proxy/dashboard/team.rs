@@ -9,9 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_dashboard::access::{
-    Gate, LINK_VALIDITY, LinkSecrets, Notice, Session, SignIn, Visitor, behind_proxy,
-};
 use flotilla_model::admin_api::{DASHBOARD, Link, LinkRequest};
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Caller, ClientRole};
@@ -19,6 +16,9 @@ use flotilla_planner::access::accounts::cluster_wide_role;
 use flotilla_planner::access::roles::Permission;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
+use flotilla_signin::{
+    Gate, LINK_VALIDITY, LinkSecrets, Notice, Session, SignIn, Visitor, behind_proxy,
+};
 use flotilla_state::Cluster;
 use flotilla_transport::certificates::BrowserServer;
 use flotilla_transport::{Body, full, keep_alive};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::storage::{backup, data_dir};
+use crate::storage::data_dir;
 
 /// A failed restore or recovery.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum Error {
         /// The file.
         file: PathBuf,
         /// The reason.
-        cause: backup::Error,
+        cause: flotilla_backup::Error,
     },
     /// The directory has a log.
     #[error(

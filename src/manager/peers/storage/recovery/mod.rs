@@ -13,6 +13,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_backup::{self as backup, Part, Reader};
 use flotilla_model::encryption::Seal;
 use flotilla_model::keyring::Keyring;
 use flotilla_model::{ClusterId, ManagerId};
@@ -22,7 +23,6 @@ use jiff::Timestamp;
 use raft_store::{DurableDisk, Machine as _, Seeding, Survivor};
 
 use crate::address_in;
-use crate::storage::backup::{self, Part, Reader};
 use crate::storage::data_dir::{self, DataDir};
 
 pub use error::Error;

@@ -1,11 +1,11 @@
 use std::sync::Arc;
 
+use flotilla_model::admin_api::Role;
 use flotilla_model::encryption::Seal;
 use http::request::Parts;
 use jiff::Timestamp;
 
 use super::*;
-use crate::Role;
 
 const USED: Notice = Notice::UsedLink(SignIn::Team);
 const UNKNOWN: Notice = Notice::NotSignedIn(SignIn::Team);

@@ -1,4 +1,4 @@
-//! Dashboard authentication, based on the request line and headers.
+//! Dashboard authentication, based on the request line and headers. Managers and `flotilla dashboard` both use it.
 //!
 //! A one-time link is exchanged for a cookie. Browsers send a host's cookies to all its ports, where any container may
 //! listen, so each session gets a random path prefix and its cookie is scoped to that path.

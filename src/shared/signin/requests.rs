@@ -1,13 +1,13 @@
 //! Origin checks, proxy authentication and request rewriting.
 
-use flotilla_model::{Serial, admin_api};
+use flotilla_model::Serial;
+use flotilla_model::admin_api::{self, Role};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HOST, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use serde::{Deserialize, Serialize};
 
 use super::notice::Notice;
-use crate::Role;
 
 /// Headers that are forwarded. Cookies and protocol upgrade headers are dropped.
 const FORWARDED_HEADERS: [HeaderName; 5] = [

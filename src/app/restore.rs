@@ -9,7 +9,7 @@ use flotilla_peers::storage::recovery::{self, Contents};
 /// The arguments of `flotilla restore`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// File written by `flotilla backup`
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -30,7 +30,7 @@ Examples:
 
 impl Restore {
     /// Restores the backup and prints a summary.
-    pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
+    pub(crate) fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
         let contents = recovery::restore(&self.file, &data)?;
         let data = data.display();

@@ -11,7 +11,7 @@ use crate::restore::summarize;
 /// The arguments of `flotilla recover`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Recover {
+pub(crate) struct Recover {
     /// Data directory of the surviving manager, which must be stopped
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
@@ -32,7 +32,7 @@ Examples:
 
 impl Recover {
     /// Prints the consequences, prompts for confirmation and recovers.
-    pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
+    pub(crate) fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
         let survivor = recovery::inspect(&data)?;
         writeln!(out, "{}", plan(&survivor))?;

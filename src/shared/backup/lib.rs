@@ -7,8 +7,6 @@
 //! **Invariant**: a modified or truncated file is rejected without a panic. Reader and writer hold at most the state
 //! and one create spec in memory.
 
-mod source;
-
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
@@ -18,8 +16,6 @@ use jiff::Timestamp;
 use raft_store::{Blob, BlobId};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
-
-pub use source::Source;
 
 /// The newest version of the format. It differs from version 1 in allowing several keys.
 const VERSION: u32 = 2;
@@ -90,11 +86,11 @@ pub enum Error {
 }
 
 /// Turns parts into the bytes of a backup.
-struct Writer(Context);
+pub struct Writer(Context);
 
 impl Writer {
     /// Creates a writer, and returns it with the encoded header.
-    fn new(cluster: ClusterId, created: Timestamp, keyring: &Keyring) -> (Self, Bytes) {
+    pub fn new(cluster: ClusterId, created: Timestamp, keyring: &Keyring) -> (Self, Bytes) {
         let head = Header {
             flotilla_backup: if keyring.is_single() { 1 } else { VERSION },
             cluster,
@@ -111,7 +107,8 @@ impl Writer {
         (writer, line.into())
     }
 
-    fn part(&mut self, part: &Part) -> Bytes {
+    /// Encodes the next part.
+    pub fn part(&mut self, part: &Part) -> Bytes {
         let bytes = match part {
             Part::Key(key) => framed(KEY, &[&key.encode()]),
             Part::CreateSpec(blob) => framed(CREATE_SPEC, &[&blob.id.0, &blob.bytes]),
@@ -121,7 +118,8 @@ impl Writer {
         bytes
     }
 
-    fn end(self) -> Bytes {
+    /// Encodes the checksum that ends the backup.
+    pub fn end(self) -> Bytes {
         framed(END, &[self.0.finish().as_ref()])
     }
 }
@@ -185,9 +183,10 @@ impl<R: Read> Reader<R> {
             let expected = self.digest.clone().finish();
             let is_last = self.from.fill_buf()?.is_empty();
             let is_intact = content.len() == SHA256_OUTPUT_LEN && content == expected.as_ref();
-            return match is_intact && is_last {
-                true => Ok(None),
-                false => Err(Error::Damaged),
+            return if is_intact && is_last {
+                Ok(None)
+            } else {
+                Err(Error::Damaged)
             };
         }
         self.digest.update(&frame);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_backup::{Part, Writer};
 use flotilla_model::encryption::Seal;
 use flotilla_model::keyring::Keyring;
 use flotilla_model::{BlobId, ClusterId};
@@ -16,8 +17,6 @@ use flotilla_runtime::clock;
 use flotilla_state::Cluster;
 use futures_util::Stream;
 use raft_store::{Blob, Machine as _, Store};
-
-use super::{Part, Writer};
 
 /// Size of a state chunk.
 const PIECE_BYTES: usize = 1 << 20;
