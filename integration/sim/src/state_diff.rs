@@ -76,13 +76,13 @@ fn networks(before: &Cluster, now: &Cluster) -> Vec<String> {
 fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
     let mut lines = Vec::new();
     for volume in before.volumes() {
-        if now.volume(volume.realm, &volume.spec.name).is_none() {
+        if now.volume(&volume.spec.name).is_none() {
             lines.push(format!("volume {} is forgotten", volume.spec.name));
         }
     }
     for volume in now.volumes() {
         let name = &volume.spec.name;
-        let known = before.volume(volume.realm, name);
+        let known = before.volume(name);
         if known.is_none() {
             lines.push(format!("volume {name} is known"));
         }
@@ -124,14 +124,14 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
     let is_kept_stray = |volume: &Volume| {
         let name = &volume.spec.name;
         let is_requested =
-            volume.origin == VolumeOrigin::Requested && before.volume(volume.realm, name).is_none();
+            volume.origin == VolumeOrigin::Requested && before.volume(name).is_none();
         let node = volume.location.bound();
         node.is_some_and(|node| stray_volumes::is_stray_volume(before, node, name))
-            && now.volume_users(volume.realm, name) == 0
+            && now.volume_users(name) == 0
             && !is_requested
     };
     let is_new = |volume: &&Arc<Volume>| {
-        let known = before.volume(volume.realm, &volume.spec.name);
+        let known = before.volume(&volume.spec.name);
         is_created(volume)
             && known.is_none_or(|known| known.location != volume.location)
             && !is_kept_stray(volume)
@@ -145,7 +145,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
         .filter(is_newly_bound)
         .flat_map(|placement| {
             let names = placement.volumes.iter();
-            names.filter_map(move |name| now.volume(placement.realm, name))
+            names.filter_map(move |name| now.volume(name))
         });
     let new = now.volumes().filter(is_new).chain(mounted);
     let new = new.filter_map(|volume| {
@@ -255,7 +255,7 @@ pub(super) fn violations(before: &Cluster, now: &Cluster) -> Vec<String> {
 fn overcommitted(before: &Cluster, now: &Cluster) -> Vec<String> {
     // A retried create keeps its reservation under another request ID.
     let is_retry = |placement: &Placement| {
-        let earlier = before.placement_named(placement.realm, &placement.name);
+        let earlier = before.placement_named(&placement.name);
         earlier.is_some_and(|it| {
             (it.node, it.at, it.claim) == (placement.node, placement.at, placement.claim)
                 && it.container.is_none()

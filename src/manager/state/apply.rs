@@ -33,7 +33,7 @@ impl Cluster {
             body,
             ..
         } = envelope;
-        let (realm, team) = (caller.realm, caller.team);
+        let team = caller.team;
         if let Command::InitCluster { cluster, settings } = body {
             return match self.id() {
                 Some(before) if before != cluster => {
@@ -159,7 +159,7 @@ impl Cluster {
             Command::MarkNodeDown { node, reason } => nodes::mark_down(self, node, reason),
             Command::Reserve(reservation) => {
                 let (request, create_spec_id) = (reservation.request, reservation.create_spec_id);
-                let outcome = tasks::reserve_for_owner(self, realm, reservation);
+                let outcome = tasks::reserve_for_owner(self, reservation);
                 placements::release_if_unused(self, request, create_spec_id);
                 outcome
             }
@@ -169,7 +169,7 @@ impl Cluster {
                 reservation,
                 container,
                 holds_resources,
-            } => placements::adopt(self, realm, reservation, container, holds_resources),
+            } => placements::adopt(self, reservation, container, holds_resources),
             Command::BeginRename { request, new_name } => {
                 placements::begin_rename(self, request, new_name)
             }
@@ -213,7 +213,7 @@ impl Cluster {
                 because,
                 moves,
                 volumes,
-            } => moves::move_all(self, realm, because, moves, volumes),
+            } => moves::move_all(self, because, moves, volumes),
             Command::ConfirmMove { request } => cancelled_moves::confirm_move(self, request),
             Command::CancelMove { request } => cancelled_moves::cancel_move(self, request),
             Command::ForgetReplaced { node, request } => {
@@ -248,7 +248,7 @@ impl Cluster {
                     overlay,
                     team,
                 };
-                networks::add_network(self, realm, new)
+                networks::add_network(self, new)
             }
             Command::RealiseNetwork {
                 network,
@@ -282,19 +282,13 @@ impl Cluster {
             Command::RemoveNetwork { network, at_rest } => {
                 networks::remove_network(self, network, &at_rest)
             }
-            Command::PointTag { tag, image } => Ok(images::point_tag(self, realm, tag, image)),
+            Command::PointTag { tag, image } => Ok(images::point_tag(self, tag, image)),
             Command::AddAlternateId {
                 tag,
                 image,
                 alternate_id,
-            } => Ok(images::add_alternate_id(
-                self,
-                realm,
-                tag,
-                &image,
-                alternate_id,
-            )),
-            Command::DropTag { tag } => Ok(images::drop_tag(self, realm, tag)),
+            } => Ok(images::add_alternate_id(self, tag, &image, alternate_id)),
+            Command::DropTag { tag } => Ok(images::drop_tag(self, tag)),
             Command::DeferImageRemoval {
                 image,
                 nodes,
@@ -304,10 +298,8 @@ impl Cluster {
                 spec,
                 on,
                 is_created,
-            } => volumes::add_volume(self, realm, team, spec, on, is_created),
-            Command::RemoveVolume { name, on, due } => {
-                volumes::remove_volume(self, realm, name, on, due)
-            }
+            } => volumes::add_volume(self, team, spec, on, is_created),
+            Command::RemoveVolume { name, on, due } => volumes::remove_volume(self, name, on, due),
             Command::SupersedeVolumes { node, names } => {
                 superseded::supersede_volumes(self, node, names)
             }

@@ -5,8 +5,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{
-    Grant, Name, Network, NodeId, Placement, Realm, Service, ServiceFile, TeamName, Volume,
-    VolumeSpec,
+    Grant, Name, Network, NodeId, Placement, Service, ServiceFile, TeamName, Volume, VolumeSpec,
 };
 
 use crate::service_networks::referenced_networks;
@@ -50,7 +49,7 @@ impl Cluster {
     pub fn with_volume_on(&self, node: NodeId, spec: VolumeSpec) -> Result<Self, Refusal> {
         let volume = Object::Volume(spec.name.clone());
         let mut next = self.with_owner(None, &BTreeSet::from([volume]))?;
-        volumes::add_volume(&mut next, Realm::DEFAULT, None, spec, Some(node), true)?;
+        volumes::add_volume(&mut next, None, spec, Some(node), true)?;
         Ok(next)
     }
 
@@ -91,7 +90,7 @@ impl Cluster {
                 }
             }
             Object::Volume(name) => {
-                let known = self.volumes.get(&Name::volume(Realm::DEFAULT, name));
+                let known = self.volumes.get(&Name::volume(name));
                 if let Some(volume) = known.map(|it| Volume::clone(it)) {
                     self.put_volume(Volume { team, ..volume });
                 }

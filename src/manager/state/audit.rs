@@ -134,8 +134,8 @@ fn audit_network(cluster: &Cluster, network: &Network, report: &mut impl FnMut(S
 }
 
 fn audit_tags(cluster: &Cluster, report: &mut impl FnMut(String)) {
-    for ((realm, name), tag) in &cluster.tags {
-        if (*realm, name) != (tag.realm, &tag.name) {
+    for (name, tag) in &cluster.tags {
+        if *name != tag.name {
             report(format!("tag {} is kept as {name}", tag.name));
         }
         if tag.alternate_ids.contains(&tag.image) {
@@ -147,7 +147,7 @@ fn audit_tags(cluster: &Cluster, report: &mut impl FnMut(String)) {
 fn audit_volume_moves(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for one in cluster.volume_moves().filter(|one| one.is_open()) {
         let is_on_source = |name: &String| {
-            let record = cluster.volume(one.realm, name);
+            let record = cluster.volume(name);
             record.is_some_and(|record| record.location.bound() == Some(one.from))
         };
         if !one.volumes.iter().all(is_on_source) {
@@ -253,7 +253,7 @@ fn audit_volume(cluster: &Cluster, volume: &Volume, report: &mut impl FnMut(Stri
     {
         report(format!("volume {name} has an invalid standby"));
     }
-    let users = cluster.volume_users(volume.realm, name);
+    let users = cluster.volume_users(name);
     let is_reserved = matches!(
         volume.location,
         VolumeLocation::On {
@@ -265,7 +265,7 @@ fn audit_volume(cluster: &Cluster, volume: &Volume, report: &mut impl FnMut(Stri
     if volume.origin == VolumeOrigin::Mounted && users == 0 && (is_reserved || nowhere) {
         report(format!("volume {name} is reserved but not mounted"));
     }
-    let kept = cluster.volumes.get(&Name::volume(volume.realm, name));
+    let kept = cluster.volumes.get(&Name::volume(name));
     if kept.is_none_or(|kept| **kept != *volume) {
         report(format!("volume {name} is kept under another name"));
     }

@@ -56,7 +56,7 @@ pub(super) fn original_of(
         return None;
     }
     let names = placement.volumes.iter();
-    let volumes = names.filter_map(|name| cluster.volume(placement.realm, name));
+    let volumes = names.filter_map(|name| cluster.volume(name));
     let local = volumes.filter(|volume| volume.location.bound().is_some());
     Some(Original {
         placement: placement.clone(),
@@ -147,9 +147,9 @@ fn end_replacement(cluster: &mut Cluster, replacement: &Placement) {
 /// Restores the record of a volume that was left behind. `is_created` is true if a replacement has created an empty one on
 /// node `to`. Returns false if a user has removed the old volume or used the new one.
 fn restore_volume(cluster: &mut Cluster, volume: &Volume, to: NodeId, is_created: bool) -> bool {
-    let (realm, name) = (volume.realm, &volume.spec.name);
+    let name = &volume.spec.name;
     let from = volume.location.bound();
-    let new = cluster.volume(realm, name).map(|new| &new.location);
+    let new = cluster.volume(name).map(|new| &new.location);
     let exists = matches!(
         new,
         Some(VolumeLocation::On {
@@ -159,12 +159,12 @@ fn restore_volume(cluster: &mut Cluster, volume: &Volume, to: NodeId, is_created
     );
     if !from.is_some_and(|from| superseded::is_superseded_volume(cluster, from, name))
         || exists != is_created
-        || cluster.volume_users(realm, name) > 0
-        || volume_moves::check_not_moving(cluster, realm, name).is_err()
+        || cluster.volume_users(name) > 0
+        || volume_moves::check_not_moving(cluster, name).is_err()
     {
         return false;
     }
-    cluster.take_volume(&Name::volume(realm, name));
+    cluster.take_volume(&Name::volume(name));
     cluster.put_volume(volume.clone());
     if is_created {
         let name = name.clone();
@@ -176,7 +176,7 @@ fn restore_volume(cluster: &mut Cluster, volume: &Volume, to: NodeId, is_created
 /// Returns an error if a name, port, network or volume of the original is no longer available on its node.
 fn check_restorable(cluster: &Cluster, original: &Placement) -> Result<(), Refusal> {
     let (request, node) = (original.request, original.node);
-    placements::check_name_free(cluster, original.realm, &original.name)?;
+    placements::check_name_free(cluster, &original.name)?;
     placements::check_chosen_unique(cluster, request, &original.ports)?;
     let ports = original.ports.iter();
     let held = ports.filter(|claim| is_held(claim, original.holds_resources));
@@ -185,7 +185,7 @@ fn check_restorable(cluster: &Cluster, original: &Placement) -> Result<(), Refus
         networks::check_joinable(cluster, *network, node)?;
     }
     let is_on_node = |name: &String| {
-        let volume = cluster.volume(original.realm, name);
+        let volume = cluster.volume(name);
         volume.is_some_and(|volume| volume.location.nodes().any(|at| at == node))
     };
     match original.volumes.iter().all(is_on_node) {

@@ -88,7 +88,7 @@ mod tests {
         let tag = |word: &str| {
             let mut ids = word.split('+').map(str::to_owned);
             Tag {
-                realm: Realm::DEFAULT,
+                realm: Realm,
                 name: word.to_owned(),
                 image: ids.next().expect("an id"),
                 alternate_ids: ids.collect::<BTreeSet<_>>(),

@@ -16,24 +16,18 @@ use flotilla_model::{Realm, Tag};
 use crate::refusal::Change;
 use crate::{Cluster, deferred};
 
-pub(super) fn point_tag(
-    cluster: &mut Cluster,
-    realm: Realm,
-    name: String,
-    image: String,
-) -> Change {
+pub(super) fn point_tag(cluster: &mut Cluster, name: String, image: String) -> Change {
     // A deferred removal of the old image must not remove the new one.
     if !cluster.deferred.is_empty() {
         for node in cluster.nodes.keys().copied().collect::<Vec<_>>() {
             deferred::forget_image_removal(cluster, node, &name);
         }
     }
-    let key = (realm, name.clone());
     let has_image = |tag: &Arc<Tag>| tag.ids().any(|id| id == image);
     // An alternate ID is the same image: the tag does not move, and its shown ID stays.
-    if !cluster.tags.get(&key).is_some_and(has_image) {
+    if !cluster.tags.get(&name).is_some_and(has_image) {
         let tag = Tag {
-            realm,
+            realm: Realm,
             name: name.clone(),
             image,
             alternate_ids: BTreeSet::new(),
@@ -46,14 +40,12 @@ pub(super) fn point_tag(
 
 pub(super) fn add_alternate_id(
     cluster: &mut Cluster,
-    realm: Realm,
     name: String,
     image: &str,
     alternate_id: String,
 ) -> Change {
-    let key = (realm, name.clone());
     if alternate_id != image
-        && let Some(tag) = cluster.tags.get(&key).filter(|tag| tag.image == image)
+        && let Some(tag) = cluster.tags.get(&name).filter(|tag| tag.image == image)
     {
         let mut tag = tag.as_ref().clone();
         tag.alternate_ids.insert(alternate_id);
@@ -62,20 +54,19 @@ pub(super) fn add_alternate_id(
     Change::Tag(name)
 }
 
-pub(super) fn drop_tag(cluster: &mut Cluster, realm: Realm, name: String) -> Change {
-    if let Some(old) = cluster.tags.remove(&(realm, name.clone())) {
+pub(super) fn drop_tag(cluster: &mut Cluster, name: String) -> Change {
+    if let Some(old) = cluster.tags.remove(&name) {
         cluster.index.remove_tag(&old);
     }
     Change::TagDropped(name)
 }
 
 fn put_tag(cluster: &mut Cluster, tag: Tag) {
-    let key = (tag.realm, tag.name.clone());
-    if let Some(old) = cluster.tags.get(&key) {
+    if let Some(old) = cluster.tags.get(&tag.name) {
         cluster.index.remove_tag(old);
     }
     cluster.index.add_tag(&tag);
-    cluster.tags.insert(key, Arc::new(tag));
+    cluster.tags.insert(tag.name.clone(), Arc::new(tag));
 }
 
 /// The image that a ready node has under a name.
@@ -124,7 +115,7 @@ mod tests {
     fn tag(text: &str) -> Option<Tag> {
         let mut ids = text.split('+').filter(|id| !id.is_empty());
         Some(Tag {
-            realm: Realm::DEFAULT,
+            realm: Realm,
             name: "it:1".to_owned(),
             image: ids.next()?.to_owned(),
             alternate_ids: ids.map(str::to_owned).collect(),

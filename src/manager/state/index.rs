@@ -12,8 +12,8 @@ use flotilla_model::generic::Counts;
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{
     ContainerId, Digest, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName,
-    Placement, Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort,
-    Slot, SocketScope, Tag, Task, TaskId, TeamName, Volume,
+    Placement, Protocol, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot,
+    SocketScope, Tag, Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -120,7 +120,7 @@ impl Index {
 
     pub(super) fn add_network(&mut self, network: &Network) {
         self.own(network.team.as_ref(), || Object::Network(network.id));
-        let name = Name::network(network.realm, &network.name);
+        let name = Name::network(&network.name);
         self.names
             .insert(Arc::new(name), NameHolder::Network(network.id));
         if let Some(group) = &network.group {
@@ -130,8 +130,7 @@ impl Index {
 
     pub(super) fn remove_network(&mut self, network: &Network) {
         self.disown(network.team.as_ref(), || Object::Network(network.id));
-        self.names
-            .remove(&Name::network(network.realm, &network.name));
+        self.names.remove(&Name::network(&network.name));
         if let Some(group) = &network.group {
             self.groups.remove(&(group.clone(), network.id));
         }
@@ -147,7 +146,7 @@ impl Index {
     }
 
     pub(super) fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Name> {
-        let first = Name::volume(Realm::DEFAULT, "");
+        let first = Name::volume("");
         self.volumes_by_node
             .range((node, first)..)
             .take_while(move |(on, _)| *on == node)
@@ -158,7 +157,7 @@ impl Index {
         self.own(volume.team.as_ref(), || {
             Object::Volume(volume.spec.name.clone())
         });
-        let name = Name::volume(volume.realm, &volume.spec.name);
+        let name = Name::volume(&volume.spec.name);
         let places = volume.location.nodes().map(|node| (node, name.clone()));
         self.volumes_by_node.extend(places);
         if let Some(group) = group_of(volume) {
@@ -173,7 +172,7 @@ impl Index {
         self.disown(volume.team.as_ref(), || {
             Object::Volume(volume.spec.name.clone())
         });
-        let name = Name::volume(volume.realm, &volume.spec.name);
+        let name = Name::volume(&volume.spec.name);
         self.protected_volumes.remove(&name);
         if let Some(group) = group_of(volume) {
             self.volume_groups.remove(&(group.clone(), name.clone()));
@@ -555,13 +554,10 @@ fn digest(placement: &Placement) -> u64 {
 pub(super) fn names(placement: &Placement) -> impl Iterator<Item = Name> {
     std::iter::once(&placement.name)
         .chain(placement.renaming.as_ref())
-        .map(|name| Name::container(placement.realm, name))
+        .map(|name| Name::container(name))
 }
 
 /// Returns the volumes that a placement mounts.
 pub(super) fn volumes(placement: &Placement) -> impl Iterator<Item = Name> {
-    placement
-        .volumes
-        .iter()
-        .map(|name| Name::volume(placement.realm, name))
+    placement.volumes.iter().map(|name| Name::volume(name))
 }

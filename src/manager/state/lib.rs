@@ -71,8 +71,8 @@ use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
     Availability, BackupRepository, BlobId, ClientCertificate, ClientName, ClusterId, ContainerId,
     Digest, FileId, ManagerId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName,
-    Placement, Policy, Realm, RequestId, Resources, Serial, Service, ServiceFile, ServiceId,
-    SocketScope, SwarmMode, Tag, Task, TaskId, TeamName, User, Volume, VolumeMove,
+    Placement, Policy, RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SocketScope,
+    SwarmMode, Tag, Task, TaskId, TeamName, User, Volume, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
@@ -137,7 +137,7 @@ pub struct Cluster {
     /// The same for secrets and configs.
     removed_files: OrdMap<FileId, Timestamp>,
     /// The images of tags that the cluster has changed.
-    tags: OrdMap<(Realm, String), Arc<Tag>>,
+    tags: OrdMap<String, Arc<Tag>>,
     volumes: OrdMap<Name, Arc<Volume>>,
     /// Volume moves in progress, and recently finished ones.
     volume_moves: OrdMap<RequestId, Arc<VolumeMove>>,
@@ -338,7 +338,7 @@ impl Cluster {
         match tombstone.container {
             Some(container) => self.replacement_of(container),
             None => self
-                .placement_named(Realm::DEFAULT, &tombstone.name)
+                .placement_named(&tombstone.name)
                 .filter(|placement| placement.is_created_by_cluster()),
         }
     }
@@ -387,8 +387,8 @@ impl Cluster {
     }
 
     /// Returns the placement that holds this container name. During a rename, both names find it.
-    pub fn placement_named(&self, realm: Realm, name: &str) -> Option<&Arc<Placement>> {
-        match self.index.names.get(&Name::container(realm, name))? {
+    pub fn placement_named(&self, name: &str) -> Option<&Arc<Placement>> {
+        match self.index.names.get(&Name::container(name))? {
             NameHolder::Placement(request) => self.placements.get(request),
             NameHolder::Network(_) => None,
         }
@@ -459,13 +459,13 @@ impl Cluster {
     }
 
     /// Returns the record of a volume.
-    pub fn volume(&self, realm: Realm, name: &str) -> Option<&Arc<Volume>> {
-        self.volumes.get(&Name::volume(realm, name))
+    pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
+        self.volumes.get(&Name::volume(name))
     }
 
     /// Returns the number of placements that mount a volume.
-    pub fn volume_users(&self, realm: Realm, name: &str) -> u32 {
-        let name = Name::volume(realm, name);
+    pub fn volume_users(&self, name: &str) -> u32 {
+        let name = Name::volume(name);
         self.index.volume_users.get(&name).copied().unwrap_or(0)
     }
 
@@ -495,8 +495,8 @@ impl Cluster {
     }
 
     /// Returns the network with this name.
-    pub fn network_named(&self, realm: Realm, name: &str) -> Option<&Arc<Network>> {
-        match self.index.names.get(&Name::network(realm, name))? {
+    pub fn network_named(&self, name: &str) -> Option<&Arc<Network>> {
+        match self.index.names.get(&Name::network(name))? {
             NameHolder::Network(id) => self.networks.get(id),
             NameHolder::Placement(_) => None,
         }
@@ -528,7 +528,7 @@ impl Cluster {
 
     /// Returns the volumes of a Compose project.
     pub fn volumes_of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a Arc<Volume>> {
-        let first = (group.to_owned(), Name::volume(Realm::DEFAULT, ""));
+        let first = (group.to_owned(), Name::volume(""));
         let from = self.index.volume_groups.range(first..);
         from.take_while(move |(of, _)| of == group)
             .filter_map(|(_, name)| self.volumes.get(name))
@@ -545,11 +545,11 @@ impl Cluster {
     }
 
     /// Returns the record of a tag, such as `busybox:latest`, if the cluster has changed it.
-    pub fn tag(&self, realm: Realm, name: &str) -> Option<&Arc<Tag>> {
-        self.tags.get(&(realm, name.to_owned()))
+    pub fn tag(&self, name: &str) -> Option<&Arc<Tag>> {
+        self.tags.get(name)
     }
 
-    /// Returns all tags that the cluster has changed, by realm and name.
+    /// Returns all tags that the cluster has changed, by name.
     pub fn tags(&self) -> impl Iterator<Item = &Arc<Tag>> {
         self.tags.values()
     }
@@ -559,7 +559,7 @@ impl Cluster {
         let first = (id.to_owned(), String::new());
         let from = self.index.tags_by_id.range(first..);
         from.take_while(move |(of, _)| of == id)
-            .filter_map(|(_, name)| self.tag(Realm::DEFAULT, name))
+            .filter_map(|(_, name)| self.tag(name))
     }
 
     /// Returns the host ports that placements hold.
@@ -637,7 +637,7 @@ impl Cluster {
 
     /// Inserts or replaces a volume's record. All such changes must go through here to keep the index consistent.
     fn put_volume(&mut self, volume: Volume) {
-        let name = Name::volume(volume.realm, &volume.spec.name);
+        let name = Name::volume(&volume.spec.name);
         if let Some(old) = self.volumes.get(&name) {
             self.index.remove_volume(old);
         }

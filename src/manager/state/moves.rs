@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_model::{BlobId, NodeId, Original, Placement, PortOrigin, Realm, RequestId};
+use flotilla_model::{BlobId, NodeId, Original, Placement, PortOrigin, RequestId};
 
 use crate::command::{Move, MoveReason, NewCreateSpec, NewVolume, Reservation};
 use crate::networks::remember;
@@ -34,7 +34,7 @@ impl Reservation {
         create_spec_id: BlobId,
     ) -> Self {
         let volumes = replaced.volumes.iter();
-        let volumes = volumes.filter_map(|name| cluster.volume(replaced.realm, name));
+        let volumes = volumes.filter_map(|name| cluster.volume(name));
         let new_volumes = volumes.map(|volume| NewVolume {
             spec: volume.spec.clone(),
             is_created: false,
@@ -163,7 +163,6 @@ pub(super) fn retry_create(
 
 pub(super) fn move_all(
     cluster: &mut Cluster,
-    realm: Realm,
     because: MoveReason,
     moves: Vec<Move>,
     volumes: Option<RequestId>,
@@ -173,7 +172,7 @@ pub(super) fn move_all(
             volume_moves::complete_volume_move(cluster, volumes)?;
         }
         // A container whose volumes move would keep the former copies from being removed.
-        replace_all(cluster, realm, because, moves, volumes.is_none())?;
+        replace_all(cluster, because, moves, volumes.is_none())?;
         volumes.map_or(Ok(()), |id| volume_moves::check_users_left(cluster, id))
     })
 }
@@ -200,7 +199,6 @@ pub(super) fn atomically(
 /// Replaces containers. With `keeps_originals`, their former nodes retain them for a while.
 pub(super) fn replace_all(
     cluster: &mut Cluster,
-    realm: Realm,
     because: MoveReason,
     moves: Vec<Move>,
     keeps_originals: bool,
@@ -241,7 +239,7 @@ pub(super) fn replace_all(
         }
     }
     for (replaced, reservation, original) in arriving {
-        reserve_replacement(cluster, realm, &replaced, reservation, original)?;
+        reserve_replacement(cluster, &replaced, reservation, original)?;
     }
     Ok(())
 }
@@ -275,7 +273,6 @@ fn leave_node(
 /// for a container that would not have moved on its own.
 fn reserve_replacement(
     cluster: &mut Cluster,
-    realm: Realm,
     replaced: &Placement,
     reservation: Reservation,
     original: Option<Box<Original>>,
@@ -285,7 +282,7 @@ fn reserve_replacement(
     let runs = replaced.should_be_running() || is_needed;
     placements::check_no_tombstone(cluster, request)?;
     placements::check_schedulable(cluster, node)?;
-    placements::check_reservation(cluster, realm, &reservation)?;
+    placements::check_reservation(cluster, &reservation)?;
     placements::check_chosen_unique(cluster, request, &reservation.ports)?;
     let ports = reservation.ports.iter();
     placements::check_ports_free(
@@ -302,7 +299,6 @@ fn reserve_replacement(
     let team = replaced.team.clone();
     placements::hold(
         cluster,
-        realm,
         Reservation {
             team,
             ..reservation

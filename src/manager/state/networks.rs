@@ -65,11 +65,7 @@ impl Cluster {
 }
 
 /// Adds a network. If it exists, only adopts the node numbers found on the engines' copies.
-pub(super) fn add_network(
-    cluster: &mut Cluster,
-    realm: Realm,
-    mut new: NewNetwork,
-) -> Result<Change, Refusal> {
+pub(super) fn add_network(cluster: &mut Cluster, mut new: NewNetwork) -> Result<Change, Refusal> {
     let overlay = new.overlay.as_mut();
     let reported = overlay.map(|overlay| std::mem::take(&mut overlay.numbers));
     let reported = reported.unwrap_or_default();
@@ -82,7 +78,7 @@ pub(super) fn add_network(
             name: before.name.clone(),
         });
     }
-    match cluster.holder(&Name::network(realm, name)) {
+    match cluster.holder(&Name::network(name)) {
         Some(NameHolder::Network(holder)) if holder == *id => {
             node_numbers::adopt_numbers(cluster, holder, &reported);
             return Ok(Change::Network(holder));
@@ -120,7 +116,7 @@ pub(super) fn add_network(
     } = new;
     cluster.put_network(Network {
         id,
-        realm,
+        realm: Realm,
         name,
         spec,
         created: cluster.now,

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use flotilla_model::{
-    FileId, Network, NetworkId, Placement, Realm, RequestId, Service, ServiceFile, ServiceId,
-    TeamName, Volume,
+    FileId, Network, NetworkId, Placement, RequestId, Service, ServiceFile, ServiceId, TeamName,
+    Volume,
 };
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +76,7 @@ impl Cluster {
             let Object::Volume(name) = object else {
                 return None;
             };
-            self.volume(Realm::DEFAULT, name)
+            self.volume(name)
         })
     }
 
@@ -97,7 +97,7 @@ impl Cluster {
             Object::Container(request) => self.placement(*request)?.team.as_ref(),
             Object::Service(id) => self.service(*id)?.team.as_ref(),
             Object::Network(id) => self.network(*id)?.team.as_ref(),
-            Object::Volume(name) => self.volume(Realm::DEFAULT, name)?.team.as_ref(),
+            Object::Volume(name) => self.volume(name)?.team.as_ref(),
             Object::File(id) => self.files.get(id)?.team.as_ref(),
         }
     }
@@ -109,7 +109,7 @@ impl Cluster {
             Object::Service(id) => format!("service {}", self.service(*id)?.name),
             Object::Network(id) => format!("network {}", self.network(*id)?.name),
             Object::Volume(name) => {
-                format!("volume {}", self.volume(Realm::DEFAULT, name)?.spec.name)
+                format!("volume {}", self.volume(name)?.spec.name)
             }
             Object::File(id) => {
                 let file = self.files.get(id)?;

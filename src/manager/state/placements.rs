@@ -17,11 +17,7 @@ use crate::{
     volumes,
 };
 
-pub(super) fn reserve(
-    cluster: &mut Cluster,
-    realm: Realm,
-    reservation: Reservation,
-) -> Result<Change, Refusal> {
+pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result<Change, Refusal> {
     let request = reservation.request;
     check_no_tombstone(cluster, request)?;
     if let Some(before) = cluster.placements.get(&request) {
@@ -29,16 +25,16 @@ pub(super) fn reserve(
         return Ok(Change::Placement(request));
     }
     check_schedulable(cluster, reservation.node)?;
-    teams::check_ownership(cluster, realm, &reservation)?;
+    teams::check_ownership(cluster, &reservation)?;
     cluster.check_container_ports(reservation.team.as_ref(), &reservation.ports)?;
-    check_reservation(cluster, realm, &reservation)?;
+    check_reservation(cluster, &reservation)?;
     check_chosen_unique(cluster, request, &reservation.ports)?;
     check_ports_free(cluster, reservation.node, request, reservation.ports.iter())?;
     let Some(predecessor) = predecessor(cluster, &reservation).cloned() else {
         cluster.check_quota(reservation.team.as_ref(), reservation.claim)?;
         check_capacity(cluster, reservation.node, reservation.claim)?;
         check_generic(cluster, reservation.node, &reservation.generic)?;
-        hold(cluster, realm, reservation, None, true);
+        hold(cluster, reservation, None, true);
         return Ok(Change::Placement(request));
     };
     let more = reservation.claim.saturating_sub(predecessor.claim);
@@ -46,7 +42,7 @@ pub(super) fn reserve(
     check_capacity(cluster, reservation.node, more)?;
     let more = reservation.generic.beyond(&predecessor.generic);
     check_generic(cluster, reservation.node, &more)?;
-    hold(cluster, realm, reservation, None, false);
+    hold(cluster, reservation, None, false);
     cluster.put(Placement {
         successor: Some(request),
         ..predecessor
@@ -107,7 +103,6 @@ pub(super) fn transfer_to_successor(cluster: &mut Cluster, ended: &Placement) {
 /// port and volume conflicts are rejected.
 pub(super) fn adopt(
     cluster: &mut Cluster,
-    realm: Realm,
     reservation: Reservation,
     container: ContainerId,
     holds_resources: bool,
@@ -120,20 +115,14 @@ pub(super) fn adopt(
     }
     nodes::expect_node(cluster, reservation.node)?;
     check_container_free(cluster, container, request)?;
-    check_reservation(cluster, realm, &reservation)?;
+    check_reservation(cluster, &reservation)?;
     let held = reservation
         .ports
         .iter()
         .filter(|claim| is_held(claim, holds_resources));
     check_ports_free(cluster, reservation.node, request, held)?;
     replaced::take_back_replaced(cluster, reservation.node, request, container);
-    hold(
-        cluster,
-        realm,
-        reservation,
-        Some(container),
-        holds_resources,
-    );
+    hold(cluster, reservation, Some(container), holds_resources);
     if !cluster.removed_networks.is_empty() {
         cluster.put(Placement {
             predates_removals: true,
@@ -223,7 +212,7 @@ pub(super) fn begin_rename(
         None => {}
     }
     // A rename to the container's own name is rejected too, as engines do.
-    check_name_free(cluster, placement.realm, &new_name)?;
+    check_name_free(cluster, &new_name)?;
     let renaming = Some(new_name);
     cluster.put(Placement {
         renaming,
@@ -366,7 +355,6 @@ pub(super) fn release_if_unused(
 
 pub(super) fn hold(
     cluster: &mut Cluster,
-    realm: Realm,
     reservation: Reservation,
     container: Option<ContainerId>,
     holds_resources: bool,
@@ -395,7 +383,6 @@ pub(super) fn hold(
     for volume in &volumes {
         volumes::mount(
             cluster,
-            realm,
             team.as_ref(),
             volume,
             node,
@@ -404,7 +391,7 @@ pub(super) fn hold(
     }
     let placement = Placement {
         request,
-        realm,
+        realm: Realm,
         name,
         renaming: None,
         node,
@@ -513,13 +500,12 @@ fn check_same(
 /// Returns an error if the name, the networks or the volumes are not available.
 pub(super) fn check_reservation(
     cluster: &Cluster,
-    realm: Realm,
     reservation: &Reservation,
 ) -> Result<(), Refusal> {
-    check_name_free(cluster, realm, &reservation.name)?;
+    check_name_free(cluster, &reservation.name)?;
     nodes::expect_node(cluster, reservation.node)?;
     for volume in &reservation.volumes {
-        volumes::check_mountable(cluster, realm, volume, reservation.node)?;
+        volumes::check_mountable(cluster, volume, reservation.node)?;
     }
     for id in &reservation.networks {
         networks::check_joinable(cluster, *id, reservation.node)?;
@@ -527,8 +513,8 @@ pub(super) fn check_reservation(
     Ok(())
 }
 
-pub(super) fn check_name_free(cluster: &Cluster, realm: Realm, name: &str) -> Result<(), Refusal> {
-    let (holder, request, container) = match cluster.holder(&Name::container(realm, name)) {
+pub(super) fn check_name_free(cluster: &Cluster, name: &str) -> Result<(), Refusal> {
+    let (holder, request, container) = match cluster.holder(&Name::container(name)) {
         None => return Ok(()),
         Some(NameHolder::Network(id)) => (format!("network {id}"), None, None),
         Some(NameHolder::Placement(request)) => {

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_model::{NodeId, Placement, Realm};
+use flotilla_model::{NodeId, Placement};
 
 use crate::command::{Move, MoveReason};
 use crate::tombstones::Tombstone;
@@ -43,7 +43,7 @@ pub(super) fn promote(
             tasks::evict(cluster, it, "the standby copy of its volume was promoted")
         });
         let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
-        moves::replace_all(cluster, Realm::DEFAULT, MoveReason::Planned, moves, false)?;
+        moves::replace_all(cluster, MoveReason::Planned, moves, false)?;
         for request in replaced {
             if let Some(tombstone) = cluster.tombstone(request).cloned() {
                 let is_fenced = cluster.is_down(from);
@@ -62,7 +62,7 @@ pub(super) fn promote(
             .find(|it| volumes.contains(*it))
             .map_or(Ok(()), |volume| {
                 Err(Refusal::VolumeInUse {
-                    users: cluster.volume_users(Realm::DEFAULT, volume),
+                    users: cluster.volume_users(volume),
                     volume: volume.clone(),
                 })
             })
@@ -71,13 +71,13 @@ pub(super) fn promote(
 
 /// Binds a volume with this seal to its standby. Returns its former and its new node.
 fn relocate(cluster: &mut Cluster, name: &str, seal: u64) -> Option<(NodeId, NodeId)> {
-    let volume = Arc::clone(cluster.volume(Realm::DEFAULT, name)?);
+    let volume = Arc::clone(cluster.volume(name)?);
     let standby = volume
         .protection
         .standby
         .filter(|it| it.seal == Some(seal))?;
     let from = volume.primary()?;
-    if let Some(id) = volume_moves::volume_move_of(cluster, Realm::DEFAULT, name).map(|it| it.id) {
+    if let Some(id) = volume_moves::volume_move_of(cluster, name).map(|it| it.id) {
         volume_moves::abort_volume_move(cluster, id, "its standby copy was promoted".to_owned())
             .ok()?;
         volume_moves::end_volume_move(cluster, id);

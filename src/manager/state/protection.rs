@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::{
-    Arrival, BackupRepository, Findings, NodeId, Protection, Realm, RequestId, Standby, Volume,
+    Arrival, BackupRepository, Findings, NodeId, Protection, RequestId, Standby, Volume,
     VolumeLocation,
 };
 use jiff::Timestamp;
@@ -136,12 +136,12 @@ pub fn primaries_for(cluster: &Cluster, node: NodeId) -> BTreeMap<NodeId, String
 
 /// Returns the standby of a volume.
 pub fn standby_of(cluster: &Cluster, volume: &str) -> Option<Standby> {
-    cluster.volume(Realm::DEFAULT, volume)?.protection.standby
+    cluster.volume(volume)?.protection.standby
 }
 
 /// Returns true until a volume's promoted copy is in place.
 pub fn is_installing(cluster: &Cluster, volume: &str) -> bool {
-    let volume = cluster.volume(Realm::DEFAULT, volume);
+    let volume = cluster.volume(volume);
     volume.is_some_and(|it| it.protection.installing.is_some())
 }
 
@@ -158,7 +158,7 @@ pub fn repository(cluster: &Cluster) -> Option<&BackupRepository> {
 }
 
 pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) -> Change {
-    if let Some(volume) = cluster.volume(Realm::DEFAULT, &name) {
+    if let Some(volume) = cluster.volume(&name) {
         let mut volume = Volume::clone(volume);
         let pairing = |it: &Volume| it.protection.standby.map(|it| it.pairing);
         let (primary, before) = (volume.primary(), pairing(&volume));
@@ -321,7 +321,7 @@ pub(super) fn forget_standbys_on(cluster: &mut Cluster, node: NodeId) -> Result<
     }
     // The source of a move has the only usable data until the destination has installed its copy.
     for name in Vec::from_iter(installing_on(cluster, node).map(str::to_owned)) {
-        let volume = cluster.volume(Realm::DEFAULT, &name).cloned();
+        let volume = cluster.volume(&name).cloned();
         let removal = DeferredJob::RemoveVolume { name };
         for other in Vec::from_iter(cluster.nodes().map(|it| it.id)) {
             let is_source = cluster.deferred.remove(&(other, removal.clone())).is_some();

@@ -226,7 +226,7 @@ impl Cluster {
             tags: read
                 .tags
                 .into_iter()
-                .map(|tag| ((tag.realm, tag.name.clone()), Arc::new(tag)))
+                .map(|tag| (tag.name.clone(), Arc::new(tag)))
                 .collect(),
             volumes: OrdMap::new(),
             volume_moves: read

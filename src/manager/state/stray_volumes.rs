@@ -7,7 +7,7 @@
 //!
 //! **Invariant**: a volume whose record includes the node is never a stray there.
 
-use flotilla_model::{NodeId, Placement, Realm, VolumeLocation, VolumeSpec};
+use flotilla_model::{NodeId, Placement, VolumeLocation, VolumeSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ pub fn is_stray_volume(cluster: &Cluster, node: NodeId, name: &str) -> bool {
     if volume_watch(cluster, node, name).is_none() {
         return false;
     }
-    let record = cluster.volume(Realm::DEFAULT, name);
+    let record = cluster.volume(name);
     let is_recorded = record.is_some_and(|it| it.location.nodes().any(|at| at == node));
     let removal = DeferredJob::RemoveVolume {
         name: name.to_owned(),
@@ -57,7 +57,7 @@ pub fn is_stray_volume(cluster: &Cluster, node: NodeId, name: &str) -> bool {
     !is_recorded
         && !superseded::is_superseded_volume(cluster, node, name)
         && !cluster.deferred.contains(&(node, removal))
-        && volume_moves::check_not_moving(cluster, Realm::DEFAULT, name).is_ok()
+        && volume_moves::check_not_moving(cluster, name).is_ok()
 }
 
 /// Watches the volumes of a reservation that ends without a container. That includes those that exist: a late create
@@ -95,7 +95,7 @@ pub(super) fn unwatch_volume(
 ) -> Change {
     let is_confirmed = spec.is_some();
     if kept && is_stray_volume(cluster, node, &name) {
-        let record = cluster.volume(Realm::DEFAULT, &name);
+        let record = cluster.volume(&name);
         match (record.map(|it| &it.location), spec) {
             (Some(VolumeLocation::On { .. }), _) => {
                 cluster.superseded_volumes.insert((node, name.clone()));
@@ -105,7 +105,7 @@ pub(super) fn unwatch_volume(
                     spec,
                     is_created: true,
                 };
-                volumes::mount(cluster, Realm::DEFAULT, None, &name, node, &[found]);
+                volumes::mount(cluster, None, &name, node, &[found]);
             }
             (None | Some(VolumeLocation::Unbound), None)
             | (Some(VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }), _) => {}

@@ -87,13 +87,13 @@ pub(super) fn forget_tombstone(cluster: &mut Cluster, request: RequestId) -> Cha
 pub(super) fn supersede_volumes_of(cluster: &mut Cluster, placement: &Placement) {
     for name in &placement.volumes {
         // The record of a held volume stays until its data is located.
-        let is_on_node = cluster.volume(placement.realm, name).is_some_and(|volume| {
+        let is_on_node = cluster.volume(name).is_some_and(|volume| {
             matches!(volume.location, VolumeLocation::On { node, .. } if node == placement.node)
                 && volume.protection.hold.is_none()
         });
-        let stays = volume_moves::check_not_moving(cluster, placement.realm, name).is_ok();
-        if is_on_node && stays && cluster.volume_users(placement.realm, name) == 0 {
-            cluster.take_volume(&Name::volume(placement.realm, name));
+        let stays = volume_moves::check_not_moving(cluster, name).is_ok();
+        if is_on_node && stays && cluster.volume_users(name) == 0 {
+            cluster.take_volume(&Name::volume(name));
             cluster
                 .superseded_volumes
                 .insert((placement.node, name.clone()));

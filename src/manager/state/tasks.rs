@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{
-    Attempts, NetworkId, Owner, Placement, Realm, RequestId, Restarts, Service, ServiceId, Slot,
-    Task, TaskId, TaskMove, Update, UpdateState,
+    Attempts, NetworkId, Owner, Placement, RequestId, Restarts, Service, ServiceId, Slot, Task,
+    TaskId, TaskMove, Update, UpdateState,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -350,15 +350,14 @@ pub(super) fn set_desired_state(cluster: &mut Cluster, task: &Task, desired: Tas
 /// Reserves capacity for a container. If it is a task's, the task gets the node in the same step.
 pub(super) fn reserve_for_owner(
     cluster: &mut Cluster,
-    realm: Realm,
     reservation: Reservation,
 ) -> Result<Change, Refusal> {
     let request = reservation.request;
     let Owner::Task { service, task, .. } = reservation.owner else {
-        return placements::reserve(cluster, realm, reservation);
+        return placements::reserve(cluster, reservation);
     };
     if cluster.placement(request).is_some() {
-        return placements::reserve(cluster, realm, reservation);
+        return placements::reserve(cluster, reservation);
     }
     let known = cluster.task(service, task).cloned();
     // If the reservation was decided for a task whose commit failed, another task may have that ID.
@@ -368,7 +367,7 @@ pub(super) fn reserve_for_owner(
     let task = waiting.ok_or(Refusal::StaleTasks { service })?;
     let (node, ports) = (reservation.node, reservation.ports.clone());
     task_ports::check(cluster, service, &ports)?;
-    let change = placements::reserve(cluster, realm, reservation)?;
+    let change = placements::reserve(cluster, reservation)?;
     task_ports::record(cluster, service, &ports);
     let mut next = next(cluster, &task, TaskState::Assigned);
     (next.node, next.request) = (Some(node), Some(request));

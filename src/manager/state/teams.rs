@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::resources::Kind;
-use flotilla_model::{Grant, Realm, Resources, Shortfall, Team, TeamName};
+use flotilla_model::{Grant, Resources, Shortfall, Team, TeamName};
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -177,17 +177,13 @@ fn record_pull(cluster: &mut Cluster, team: TeamName, reference: String) -> Resu
 }
 
 /// Returns an error if a team's reservation has a volume or a network that is not its own.
-pub(super) fn check_ownership(
-    cluster: &Cluster,
-    realm: Realm,
-    reservation: &Reservation,
-) -> Result<(), Refusal> {
+pub(super) fn check_ownership(cluster: &Cluster, reservation: &Reservation) -> Result<(), Refusal> {
     let Some(name) = &reservation.team else {
         return Ok(());
     };
     let team = cluster.team(name)?;
     for volume in &reservation.volumes {
-        check_volume(cluster, realm, volume, name)?;
+        check_volume(cluster, volume, name)?;
     }
     let networks = reservation.networks.iter();
     for network in networks.filter_map(|id| cluster.network(*id)) {
@@ -200,14 +196,9 @@ pub(super) fn check_ownership(
 
 /// Returns an error if the volume has another owner. An anonymous volume has none here: the leader checks that one of the
 /// team's containers mounts it.
-pub(super) fn check_volume(
-    cluster: &Cluster,
-    realm: Realm,
-    name: &str,
-    team: &TeamName,
-) -> Result<(), Refusal> {
+pub(super) fn check_volume(cluster: &Cluster, name: &str, team: &TeamName) -> Result<(), Refusal> {
     let is_anonymous = name.len() == 64 && name.bytes().all(|it| it.is_ascii_hexdigit());
-    match cluster.volume(realm, name).map(|volume| &volume.team) {
+    match cluster.volume(name).map(|volume| &volume.team) {
         None => Ok(()),
         Some(None) if is_anonymous => Ok(()),
         Some(Some(owner)) if owner == team => Ok(()),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::files::{DATA_PREFIX, Origin, Totals, Upload};
-use flotilla_model::{BlobId, Digest, Name, NodeId, Realm, TeamName, Volume};
+use flotilla_model::{BlobId, Digest, Name, NodeId, TeamName, Volume};
 use serde::{Deserialize, Serialize};
 
 use crate::index::Index;
@@ -86,9 +86,7 @@ pub fn is_written(cluster: &Cluster, volume: &str, node: NodeId) -> bool {
 
 /// Returns the volumes that are named like data volumes.
 pub fn data_volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
-    let volumes = cluster
-        .volumes
-        .range(Name::volume(Realm::DEFAULT, DATA_PREFIX)..);
+    let volumes = cluster.volumes.range(Name::volume(DATA_PREFIX)..);
     volumes
         .map(|(_, volume)| volume)
         .take_while(|volume| volume.spec.name.starts_with(DATA_PREFIX))

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{
-    Arrival, Hold, Node, NodeId, Protection, Realm, Standby, Volume, VolumeLocation, VolumeOrigin,
+    Arrival, Hold, Node, NodeId, Protection, Standby, Volume, VolumeLocation, VolumeOrigin,
     VolumeSpec,
 };
 use serde::{Deserialize, Serialize};
@@ -55,8 +55,8 @@ impl Whereabouts {
 }
 
 /// Fails if a volume is held.
-pub fn check(cluster: &Cluster, realm: Realm, name: &str) -> Result<(), Refusal> {
-    let (record, volume) = (cluster.volume(realm, name), || name.to_owned());
+pub fn check(cluster: &Cluster, name: &str) -> Result<(), Refusal> {
+    let (record, volume) = (cluster.volume(name), || name.to_owned());
     match record.and_then(|it| it.protection.hold.as_ref()) {
         None => Ok(()),
         Some(Hold::Lost { node, .. }) => Err(Refusal::VolumeLost {
@@ -73,7 +73,7 @@ pub fn check_all(
     names: impl IntoIterator<Item = impl AsRef<str>>,
 ) -> Result<(), Refusal> {
     let mut names = names.into_iter();
-    names.try_for_each(|name| check(cluster, Realm::DEFAULT, name.as_ref()))
+    names.try_for_each(|name| check(cluster, name.as_ref()))
 }
 
 /// Fails while a volume that is recorded on a node may have newer data elsewhere. Without the node, it would count as lost.
@@ -98,7 +98,7 @@ pub fn hold_recovered(cluster: &mut Cluster) {
     names.extend(sources.map(str::to_owned));
     let mut is_any_held = false;
     for name in names {
-        let volume = cluster.volume(Realm::DEFAULT, &name);
+        let volume = cluster.volume(&name);
         let is_in_doubt =
             |it: &Volume| it.location.bound().is_some() && it.protection.hold.is_none();
         let Some(mut volume) = volume.map(|it| Volume::clone(it)).filter(is_in_doubt) else {
@@ -135,7 +135,7 @@ pub fn is_unknown(cluster: &Cluster, name: &str, pairing: u64) -> bool {
 /// Returns true if a copy [is unknown](is_unknown), or if a lost volume was recorded because of such a copy.
 pub fn is_of_forgotten_original(cluster: &Cluster, name: &str, pairing: u64) -> bool {
     let hold = cluster
-        .volume(Realm::DEFAULT, name)
+        .volume(name)
         .and_then(|it| it.protection.hold.as_ref());
     is_unknown(cluster, name, pairing)
         || (matches!(hold, Some(Hold::Lost { node, .. }) if node == UNKNOWN_NODE)
@@ -147,12 +147,12 @@ fn is_before_log(cluster: &Cluster, pairing: u64) -> bool {
 }
 
 pub(super) fn hold_unknown(cluster: &mut Cluster, name: String) -> Change {
-    if cluster.volume(Realm::DEFAULT, &name).is_none()
+    if cluster.volume(&name).is_none()
         && let Some(known) = &mut cluster.recovered_volumes
         && known.insert(name.clone()).is_none()
     {
         let (spec, origin) = (VolumeSpec::plain(&name), VolumeOrigin::Requested);
-        let volume = volumes::new_volume(cluster, Realm::DEFAULT, None, spec, origin);
+        let volume = volumes::new_volume(cluster, None, spec, origin);
         cluster.put_volume(lost(&volume, UNKNOWN_NODE.to_owned()));
     }
     Change::Volume(name)
@@ -185,15 +185,15 @@ pub(super) fn lost(volume: &Volume, node: String) -> Volume {
 }
 
 pub(super) fn lose(cluster: &mut Cluster, name: String, node: NodeId) -> Result<Change, Refusal> {
-    volume_moves::check_not_moving(cluster, Realm::DEFAULT, &name)?;
-    let users = cluster.volume_users(Realm::DEFAULT, &name);
+    volume_moves::check_not_moving(cluster, &name)?;
+    let users = cluster.volume_users(&name);
     if users > 0 {
         return Err(Refusal::VolumeInUse {
             volume: name,
             users,
         });
     }
-    let volume = cluster.volume(Realm::DEFAULT, &name);
+    let volume = cluster.volume(&name);
     if let Some(volume) = volume.filter(|it| it.primary() == Some(node)) {
         cluster.put_volume(lost(volume, cluster.node_label(node)));
     }
@@ -205,10 +205,7 @@ pub(super) fn choose(cluster: &mut Cluster, name: &str, node: NodeId) -> Result<
     let is_elsewhere = |it: &Volume| {
         it.protection.hold.is_some() && it.location.bound().is_some_and(|it| it != node)
     };
-    if cluster
-        .volume(Realm::DEFAULT, name)
-        .is_some_and(|it| is_elsewhere(it))
-    {
+    if cluster.volume(name).is_some_and(|it| is_elsewhere(it)) {
         locate(cluster, name.to_owned(), &Whereabouts::on(node))?;
     }
     Ok(())
@@ -229,7 +226,7 @@ pub(super) fn locate(
     found: &Whereabouts,
 ) -> Result<Change, Refusal> {
     let node = nodes::expect_node(cluster, found.node)?.id;
-    let before = cluster.volume(Realm::DEFAULT, &name);
+    let before = cluster.volume(&name);
     let Some(before) = before.filter(|it| it.protection.hold.is_some()).cloned() else {
         return Ok(Change::Volume(name));
     };

@@ -11,9 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_model::{
-    NodeId, Placement, Realm, RequestId, VolumeLocation, VolumeMove, VolumeMovePhase,
-};
+use flotilla_model::{NodeId, Placement, RequestId, VolumeLocation, VolumeMove, VolumeMovePhase};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::refusal::{Change, Refusal};
@@ -41,13 +39,9 @@ impl Cluster {
 }
 
 /// Returns the latest move of a volume.
-pub fn volume_move_of<'a>(
-    cluster: &'a Cluster,
-    realm: Realm,
-    volume: &str,
-) -> Option<&'a Arc<VolumeMove>> {
+pub fn volume_move_of<'a>(cluster: &'a Cluster, volume: &str) -> Option<&'a Arc<VolumeMove>> {
     let moves = cluster.volume_moves();
-    let matching = moves.filter(|one| one.realm == realm && one.volumes.contains(volume));
+    let matching = moves.filter(|one| one.volumes.contains(volume));
     matching.max_by_key(|one| (one.is_open(), one.since))
 }
 
@@ -65,7 +59,7 @@ pub fn open_volume_move_of<'a>(
     let mounts = |one: &&Arc<VolumeMove>| {
         let mut volumes = placement.volumes.iter();
         one.running.contains_key(&placement.request)
-            || one.realm == placement.realm && volumes.any(|name| one.volumes.contains(name))
+            || volumes.any(|name| one.volumes.contains(name))
     };
     let mut open = cluster.volume_moves().filter(|one| one.is_open());
     open.find(mounts)
@@ -104,9 +98,9 @@ pub(super) fn begin_volume_move(
         return Err(Refusal::NoSuchVolumeMove);
     }
     for name in &new.volumes {
-        check_not_moving(cluster, new.realm, name)?;
-        volume_holds::check(cluster, new.realm, name)?;
-        let record = cluster.volume(new.realm, name);
+        check_not_moving(cluster, name)?;
+        volume_holds::check(cluster, name)?;
+        let record = cluster.volume(name);
         if record.is_some_and(|it| it.protection.installing.is_some()) {
             return Err(Refusal::VolumeInstalling {
                 volume: name.clone(),
@@ -181,7 +175,7 @@ pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Resu
     }
     placements::check_schedulable(cluster, known.to)?;
     for name in &known.volumes {
-        let Some(volume) = cluster.volume(known.realm, name) else {
+        let Some(volume) = cluster.volume(name) else {
             return Err(Refusal::NoSuchVolumeMove);
         };
         let standby = volume.protection.standby;
@@ -222,20 +216,20 @@ pub(super) fn check_users_left(cluster: &Cluster, id: RequestId) -> Result<(), R
     let mut users = cluster.placements_on(known.from);
     let left = users.find_map(|user| {
         let mut volumes = user.volumes.iter();
-        volumes.find(|name| user.realm == known.realm && known.volumes.contains(*name))
+        volumes.find(|name| known.volumes.contains(*name))
     });
     match left {
         Some(volume) => Err(Refusal::VolumeInUse {
             volume: volume.clone(),
-            users: cluster.volume_users(known.realm, volume),
+            users: cluster.volume_users(volume),
         }),
         None => Ok(()),
     }
 }
 
 /// Returns an error if the volume is being moved.
-pub(super) fn check_not_moving(cluster: &Cluster, realm: Realm, name: &str) -> Result<(), Refusal> {
-    let moving = volume_move_of(cluster, realm, name);
+pub(super) fn check_not_moving(cluster: &Cluster, name: &str) -> Result<(), Refusal> {
+    let moving = volume_move_of(cluster, name);
     match moving.filter(|moving| moving.is_open()) {
         Some(moving) => Err(Refusal::VolumeMoves {
             volume: name.to_owned(),

@@ -27,7 +27,7 @@ impl Cluster {
     pub fn has_unconfirmed_volumes(&self, request: RequestId) -> bool {
         self.placement(request).is_some_and(|placement| {
             let names = placement.volumes.iter();
-            let mut volumes = names.filter_map(|name| self.volume(placement.realm, name));
+            let mut volumes = names.filter_map(|name| self.volume(name));
             volumes.any(|volume| {
                 matches!(
                     volume.location,
@@ -43,7 +43,6 @@ impl Cluster {
 
 pub(super) fn add_volume(
     cluster: &mut Cluster,
-    realm: Realm,
     team: Option<TeamName>,
     spec: VolumeSpec,
     on: Option<NodeId>,
@@ -51,17 +50,17 @@ pub(super) fn add_volume(
 ) -> Result<Change, Refusal> {
     let name = spec.name.clone();
     if let Some(team) = &team {
-        teams::check_volume(cluster, realm, &name, team)?;
+        teams::check_volume(cluster, &name, team)?;
     }
     if let Some(node) = on {
         nodes::expect_node(cluster, node)?;
-        let record = cluster.volume(realm, &name);
+        let record = cluster.volume(&name);
         if record.is_some_and(|it| it.spec.driver == spec.driver) {
             crate::volume_holds::choose(cluster, &name, node)?;
         }
-        check_placeable(cluster, realm, &name, node)?;
+        check_placeable(cluster, &name, node)?;
     }
-    let before = cluster.volume(realm, &name);
+    let before = cluster.volume(&name);
     if let Some(before) = before.filter(|before| before.spec.driver != spec.driver) {
         return Err(Refusal::VolumeOfAnotherDriver {
             volume: name,
@@ -69,7 +68,7 @@ pub(super) fn add_volume(
         });
     }
     let mut volume = before.map_or_else(
-        || new_volume(cluster, realm, team, spec, VolumeOrigin::Requested),
+        || new_volume(cluster, team, spec, VolumeOrigin::Requested),
         |before| Volume {
             origin: VolumeOrigin::Requested,
             ..Volume::clone(before)
@@ -88,7 +87,6 @@ pub(super) fn add_volume(
 
 pub(super) fn remove_volume(
     cluster: &mut Cluster,
-    realm: Realm,
     name: String,
     on: Option<NodeId>,
     due: Vec<NodeId>,
@@ -96,9 +94,9 @@ pub(super) fn remove_volume(
     for node in &due {
         nodes::expect_node(cluster, *node)?;
     }
-    volume_moves::check_not_moving(cluster, realm, &name)?;
-    let users = cluster.volume_users(realm, &name);
-    let key = Name::volume(realm, &name);
+    volume_moves::check_not_moving(cluster, &name)?;
+    let users = cluster.volume_users(&name);
+    let key = Name::volume(&name);
     let volume = cluster.volumes.get(&key).cloned();
     match (volume, on) {
         (None, _) => {}
@@ -108,7 +106,7 @@ pub(super) fn remove_volume(
                 VolumeLocation::Unbound => false,
                 VolumeLocation::On { .. } => users > 0,
                 VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. } => {
-                    users > 0 && is_mounted_on(cluster, realm, &name, node)
+                    users > 0 && is_mounted_on(cluster, &name, node)
                 }
             };
             if is_used_there {
@@ -139,25 +137,15 @@ pub(super) fn remove_volume(
 }
 
 /// Returns an error if a container on this node cannot mount the volume.
-pub(super) fn check_mountable(
-    cluster: &Cluster,
-    realm: Realm,
-    name: &str,
-    node: NodeId,
-) -> Result<(), Refusal> {
-    volume_holds::check(cluster, realm, name)?;
-    check_placeable(cluster, realm, name, node)
+pub(super) fn check_mountable(cluster: &Cluster, name: &str, node: NodeId) -> Result<(), Refusal> {
+    volume_holds::check(cluster, name)?;
+    check_placeable(cluster, name, node)
 }
 
-fn check_placeable(
-    cluster: &Cluster,
-    realm: Realm,
-    name: &str,
-    node: NodeId,
-) -> Result<(), Refusal> {
-    volume_moves::check_not_moving(cluster, realm, name)?;
+fn check_placeable(cluster: &Cluster, name: &str, node: NodeId) -> Result<(), Refusal> {
+    volume_moves::check_not_moving(cluster, name)?;
     let bound = cluster
-        .volume(realm, name)
+        .volume(name)
         .and_then(|volume| volume.location.bound());
     match bound {
         Some(bound) if bound != node => Err(Refusal::VolumeElsewhere {
@@ -172,7 +160,6 @@ fn check_placeable(
 /// Records that a container on this node mounts the volume.
 pub(super) fn mount(
     cluster: &mut Cluster,
-    realm: Realm,
     team: Option<&TeamName>,
     name: &str,
     node: NodeId,
@@ -180,10 +167,10 @@ pub(super) fn mount(
 ) {
     let known = new.iter().find(|new| new.spec.name == name);
     let is_created = known.is_some_and(|known| known.is_created);
-    let volume = cluster.volume(realm, name).map_or_else(
+    let volume = cluster.volume(name).map_or_else(
         || {
             let spec = known.map_or_else(|| VolumeSpec::plain(name), |known| known.spec.clone());
-            new_volume(cluster, realm, team.cloned(), spec, VolumeOrigin::Mounted)
+            new_volume(cluster, team.cloned(), spec, VolumeOrigin::Mounted)
         },
         |volume| Volume::clone(volume),
     );
@@ -193,9 +180,7 @@ pub(super) fn mount(
 /// Marks a container's volumes as created, since the engine creates them with the container.
 pub(super) fn mark_volumes_created(cluster: &mut Cluster, placement: &Placement) {
     for name in &placement.volumes {
-        let volume = cluster
-            .volume(placement.realm, name)
-            .map(|v| Volume::clone(v));
+        let volume = cluster.volume(name).map(|v| Volume::clone(v));
         if let Some(volume) = volume {
             cluster.put_volume(placed(volume, placement.node, true));
         }
@@ -212,9 +197,7 @@ pub(super) fn keep_volumes_of_replacement(cluster: &mut Cluster, placement: &Pla
         return;
     }
     for name in &placement.volumes {
-        let volume = cluster
-            .volume(placement.realm, name)
-            .map(|v| Volume::clone(v));
+        let volume = cluster.volume(name).map(|v| Volume::clone(v));
         let is_pending = |it: &Volume| {
             matches!(
                 it.location,
@@ -234,9 +217,8 @@ pub(super) fn keep_volumes_of_replacement(cluster: &mut Cluster, placement: &Pla
 /// Undoes the binding of volumes that only the ended placement mounted and that no engine has created.
 pub(super) fn release_volumes(cluster: &mut Cluster, placement: &Placement) {
     for name in &placement.volumes {
-        let volume = cluster.volume(placement.realm, name).cloned();
-        let Some(volume) = volume.filter(|_| cluster.volume_users(placement.realm, name) == 0)
-        else {
+        let volume = cluster.volume(name).cloned();
+        let Some(volume) = volume.filter(|_| cluster.volume_users(name) == 0) else {
             continue;
         };
         if matches!(
@@ -277,8 +259,8 @@ pub(super) fn record_mounted_volumes(cluster: &mut Cluster) {
     let placements: Vec<_> = cluster.placements.values().cloned().collect();
     for placement in placements {
         for name in &placement.volumes {
-            if cluster.volume(placement.realm, name).is_none() {
-                mount(cluster, placement.realm, None, name, placement.node, &[]);
+            if cluster.volume(name).is_none() {
+                mount(cluster, None, name, placement.node, &[]);
                 if placement.container.is_some() {
                     mark_volumes_created(cluster, &placement);
                 }
@@ -302,7 +284,7 @@ fn leave(cluster: &mut Cluster, volume: &Volume, node: NodeId) {
     let is_kept = !was_created
         && (volume.origin == VolumeOrigin::Requested
             || !is_nowhere
-            || cluster.volume_users(volume.realm, &volume.spec.name) > 0);
+            || cluster.volume_users(&volume.spec.name) > 0);
     if is_kept {
         cluster.put_volume(Volume {
             location,
@@ -313,21 +295,20 @@ fn leave(cluster: &mut Cluster, volume: &Volume, node: NodeId) {
     }
 }
 
-fn is_mounted_on(cluster: &Cluster, realm: Realm, name: &str, node: NodeId) -> bool {
-    cluster.placements_on(node).any(|placement| {
-        placement.realm == realm && placement.volumes.iter().any(|volume| volume == name)
-    })
+fn is_mounted_on(cluster: &Cluster, name: &str, node: NodeId) -> bool {
+    cluster
+        .placements_on(node)
+        .any(|placement| placement.volumes.iter().any(|volume| volume == name))
 }
 
 pub(super) fn new_volume(
     cluster: &Cluster,
-    realm: Realm,
     team: Option<TeamName>,
     spec: VolumeSpec,
     origin: VolumeOrigin,
 ) -> Volume {
     Volume {
-        realm,
+        realm: Realm,
         location: VolumeLocation::nowhere(spec.kind()),
         spec,
         origin,
@@ -347,5 +328,5 @@ fn placed(volume: Volume, node: NodeId, is_created: bool) -> Volume {
 }
 
 fn key_of(volume: &Volume) -> Name {
-    Name::volume(volume.realm, &volume.spec.name)
+    Name::volume(&volume.spec.name)
 }

@@ -7,15 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClientCertificate, ClientName, ClientRole, Serial, TeamName};
 
-/// A namespace. There is only one: names are unique across teams.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-)]
-pub struct Realm(u32);
+/// A field of the stored format that is always 0. Earlier releases require it in the records that they read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "u32", into = "u32")]
+pub struct Realm;
 
-impl Realm {
-    /// The realm of all callers that have no other.
-    pub const DEFAULT: Self = Self(0);
+impl From<u32> for Realm {
+    fn from(_: u32) -> Self {
+        Self
+    }
+}
+
+impl From<Realm> for u32 {
+    fn from(_: Realm) -> Self {
+        0
+    }
 }
 
 /// The source of a request or command.
@@ -23,7 +29,7 @@ impl Realm {
 pub struct Caller {
     /// The name of a user or in a client certificate, `local` for another account of this host, or a manager.
     pub identity: String,
-    /// The realm in which the caller's names are looked up.
+    /// Unused, but part of the stored format.
     pub realm: Realm,
     /// What the caller may do.
     #[serde(default, skip_serializing_if = "ClientRole::is_admin")]
@@ -41,7 +47,7 @@ impl Caller {
     pub const fn admin(identity: String) -> Self {
         Self {
             identity,
-            realm: Realm::DEFAULT,
+            realm: Realm,
             role: ClientRole::Admin,
             team: None,
             certificate: None,

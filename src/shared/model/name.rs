@@ -1,4 +1,4 @@
-//! Names: each is unique in its realm and for its kind of object.
+//! Names: each is unique in the cluster for its kind of object.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ impl fmt::Display for NameKind {
 /// The key of a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Name {
-    /// The realm of the name.
+    /// Unused, but part of the stored format.
     pub realm: Realm,
     /// The kind of the named object.
     pub kind: NameKind,
@@ -41,27 +41,27 @@ pub struct Name {
 
 impl Name {
     /// Creates the key of a container's name.
-    pub fn container(realm: Realm, name: &str) -> Self {
+    pub fn container(name: &str) -> Self {
         Self {
-            realm,
+            realm: Realm,
             kind: NameKind::Container,
             name: name.to_owned(),
         }
     }
 
     /// Creates the key of a network's name.
-    pub fn network(realm: Realm, name: &str) -> Self {
+    pub fn network(name: &str) -> Self {
         Self {
-            realm,
+            realm: Realm,
             kind: NameKind::Network,
             name: name.to_owned(),
         }
     }
 
     /// Creates the key of a volume's name.
-    pub fn volume(realm: Realm, name: &str) -> Self {
+    pub fn volume(name: &str) -> Self {
         Self {
-            realm,
+            realm: Realm,
             kind: NameKind::Volume,
             name: name.to_owned(),
         }

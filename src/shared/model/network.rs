@@ -13,7 +13,7 @@ use crate::{NetworkId, NodeId, Realm, TeamName};
 pub struct Network {
     /// The cluster-wide ID, used in all responses and events.
     pub id: NetworkId,
-    /// The realm of its name.
+    /// Unused, but part of the stored format.
     pub realm: Realm,
     /// The name.
     pub name: String,

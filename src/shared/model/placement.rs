@@ -17,7 +17,7 @@ use crate::{
 pub struct Placement {
     /// The ID of the create request. It identifies the container both before and after the engine assigns an ID.
     pub request: RequestId,
-    /// The realm of its names.
+    /// Unused, but part of the stored format.
     pub realm: Realm,
     /// The container's name.
     pub name: String,

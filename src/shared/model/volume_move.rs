@@ -14,7 +14,7 @@ use crate::{NodeId, Realm, RequestId};
 pub struct VolumeMove {
     /// The ID of the move.
     pub id: RequestId,
-    /// The realm of the volumes' names.
+    /// Unused, but part of the stored format.
     pub realm: Realm,
     /// The volumes' names.
     pub volumes: BTreeSet<String>,

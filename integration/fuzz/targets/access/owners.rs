@@ -3,7 +3,7 @@
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::json::view::View as Json;
 use flotilla_model::files::Bind;
-use flotilla_model::{ContainerId, Placement, Realm, Team};
+use flotilla_model::{ContainerId, Placement, Team};
 use flotilla_planner::access::container::{Source, judge};
 use flotilla_planner::access::withdrawn::{shared_with, used_by_container};
 use flotilla_planner::access::{assignment, check_references, projects};
@@ -23,7 +23,7 @@ thread_local! {
 pub(super) fn check(team: &Team, input: &[u8]) {
     WORLD.with(|world| {
         world.view(|view| {
-            let placement = view.cluster.placement_named(Realm::DEFAULT, "shop-web");
+            let placement = view.cluster.placement_named("shop-web");
             let placement = placement.expect("the team's container");
             check_object(view, &String::from_utf8_lossy(input));
             check_any_body(view, team, placement, input);

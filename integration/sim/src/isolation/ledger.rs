@@ -42,7 +42,7 @@ impl Ledger {
         }
         for volume in now.volumes() {
             let (name, team) = (&volume.spec.name, &volume.team);
-            if let Some(known) = before.volume(volume.realm, name)
+            if let Some(known) = before.volume(name)
                 && known.created == volume.created
                 && known.team != *team
             {

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::Realm;
 use flotilla_planner::overlay::protocol::lease::{LEASE, MARGIN};
 use futures_util::future::join3;
 use http::Method;
@@ -264,7 +263,7 @@ impl Protection {
     /// Returns the numbers of the volume's host and of its standby.
     fn hosts(&self) -> [Option<usize>; 2] {
         let seen = self.world().seen();
-        let volume = seen.volume(Realm::DEFAULT, VOLUME);
+        let volume = seen.volume(VOLUME);
         let standby = volume.and_then(|it| Some(it.protection.standby?.node));
         [volume.and_then(|it| it.location.bound()), standby].map(|node| {
             let name = node_name(&seen, node?);

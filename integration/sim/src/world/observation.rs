@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use fake_engine::checker;
-use flotilla_model::{Realm, ServiceId, Task};
+use flotilla_model::{ServiceId, Task};
 use flotilla_state::Cluster;
 use raft_store::Store;
 
@@ -73,7 +73,7 @@ impl World {
     /// Records which volume instances the state now refers to.
     fn note_volumes(&self, before: &Cluster, now: &Cluster) {
         let is_created = |name: &str| {
-            now.volume(Realm::DEFAULT, name)
+            now.volume(name)
                 .is_some_and(|it| state_diff::is_created(it))
         };
         self.lock().confirmed.retain(|name, _| is_created(name));

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_engine::Host;
-use flotilla_model::{ContainerId, Realm};
+use flotilla_model::ContainerId;
 use flotilla_planner::overlay::protocol::keeper::Job;
 use flotilla_planner::protection::{backup_directory_step, has_keeper, is_stopped_for_copies};
 use flotilla_state::Command;
@@ -69,8 +69,7 @@ impl Core {
     ) -> Result<(), Error> {
         let node = host.info.id;
         let has_backup = |name: &String| {
-            (self.cluster().volume(Realm::DEFAULT, name))
-                .is_some_and(|it| it.protection.backed_up.is_some())
+            (self.cluster().volume(name)).is_some_and(|it| it.protection.backed_up.is_some())
         };
         if volumes.is_empty()
             || !(self.view(|view| has_keeper(view, node)) || volumes.iter().any(has_backup))
@@ -105,7 +104,7 @@ impl Core {
         name: &str,
     ) -> Result<(), Error> {
         let step = self.view(|view| {
-            let volume = view.cluster.volume(Realm::DEFAULT, name)?;
+            let volume = view.cluster.volume(name)?;
             backup_directory_step(view, &term.agents.keeper_statuses(view), volume)
         });
         let (name, Some(step)) = (name.to_owned(), step) else {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use api_compat::json::view::View as Json;
 use flotilla_engine::Host;
 use flotilla_model::inventory::{Container, superseded};
-use flotilla_model::{ContainerId, Realm, RequestId};
+use flotilla_model::{ContainerId, RequestId};
 use flotilla_state::{Command, Refusal};
 
 use super::Cleanup;
@@ -48,7 +48,7 @@ impl Cleanup {
             Some(_) => Ok(true),
             None => {
                 let has_ended = cluster.tombstone(request).is_some();
-                let holder = cluster.placement_named(Realm::DEFAULT, &container.name());
+                let holder = cluster.placement_named(&container.name());
                 Ok(!has_ended || holder.is_none())
             }
         }

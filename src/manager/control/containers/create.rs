@@ -21,9 +21,7 @@ use std::time::Duration;
 use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host, stop_timeout_of_create};
 use flotilla_model::inventory::Details;
-use flotilla_model::{
-    BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId, Team,
-};
+use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, RequestId, Team};
 use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
@@ -597,7 +595,7 @@ impl Containers {
         let mut attempt = 0;
         loop {
             let name = name_generator::name(clock::random_bytes(), attempt);
-            let taken = cluster.placement_named(Realm::DEFAULT, &name).is_some()
+            let taken = cluster.placement_named(&name).is_some()
                 || !self.core.fleet.inventory.named(&name).is_empty();
             if !taken {
                 return name;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use api_compat::json::view::View as Json;
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, Key, NodeId, Placement, Realm, RequestId};
+use flotilla_model::{ContainerId, Key, NodeId, Placement, RequestId};
 use flotilla_planner::view::View;
 use flotilla_state::Command;
 use tokio::time::error::Elapsed;
@@ -52,7 +52,7 @@ impl Containers {
         }
         loop {
             let cluster = self.core.cluster();
-            let Some(placement) = cluster.placement_named(Realm::DEFAULT, name) else {
+            let Some(placement) = cluster.placement_named(name) else {
                 return Ok(());
             };
             let request = placement.request;

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use flotilla_engine::EngineReply;
-use flotilla_model::{ContainerId, Placement, Realm, RequestId};
+use flotilla_model::{ContainerId, Placement, RequestId};
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
@@ -133,7 +133,7 @@ impl Containers {
                 container.and_then(|container| Some((container.request?, container.host.id)))
             }
             None => {
-                let placement = cluster.placement_named(Realm::DEFAULT, name);
+                let placement = cluster.placement_named(name);
                 placement.map(|placement| (placement.request, placement.node))
             }
         };

@@ -7,7 +7,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Origin, Report, Storage, Totals};
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, Digest, NodeId, Realm, TeamName};
+use flotilla_model::{ContainerId, Digest, NodeId, TeamName};
 use flotilla_planner::files::stored::{self, Item};
 use flotilla_state::{Command, uploads};
 use flotilla_transport::Body;
@@ -113,11 +113,9 @@ impl Files {
             Storage::Config | Storage::Secret => Vec::new(),
             Storage::File if self.data_nodes(volume).is_ok() => return Ok(true),
             Storage::File => self.core.view(|view| stored::nodes_with_copy(view, volume)),
-            Storage::Data => Vec::from_iter(
-                cluster
-                    .volume(Realm::DEFAULT, volume)
-                    .and_then(|it| it.location.bound()),
-            ),
+            Storage::Data => {
+                Vec::from_iter(cluster.volume(volume).and_then(|it| it.location.bound()))
+            }
         };
         for node in nodes {
             let _lock = self.lock(Item::Copy(node, volume.clone())).await;

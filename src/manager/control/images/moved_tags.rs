@@ -27,7 +27,7 @@ use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{Error as EngineError, Host, ListKind};
 use flotilla_model::inventory::tag_name;
-use flotilla_model::{Caller, NodeId, Realm, Tag};
+use flotilla_model::{Caller, NodeId, Tag};
 use flotilla_planner::reconcile::StaleTag;
 use flotilla_runtime::KeyedLock;
 use futures_util::future::{BoxFuture, join_all};
@@ -212,7 +212,7 @@ impl Images {
         tracing::info!(node = %host.info.name, tag, image = former, "removed a stale tag");
         // The tag has moved back in the meantime, and its engine had done so before the tag was removed here.
         let cluster = self.core.cluster();
-        let tag_now = cluster.tag(Realm::DEFAULT, tag);
+        let tag_now = cluster.tag(tag);
         if tag_now.is_some_and(|now| now.ids().any(|id| id == former)) {
             self.core
                 .log_failure(self.tag_locked(host, former, tag).await);

@@ -21,7 +21,7 @@ use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::inventory::tag_name;
-use flotilla_model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
+use flotilla_model::{Caller, ContainerId, NodeId, Platform, RequestId, Tag};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_state::{Change, Command, ImageRemoval};
@@ -102,7 +102,7 @@ impl Images {
             return Ok(());
         };
         let cluster = self.core.cluster();
-        let known = cluster.tag(Realm::DEFAULT, &tag);
+        let known = cluster.tag(&tag);
         if known.is_some_and(|known| known.ids().any(|id| id == image)) {
             return Ok(());
         }
@@ -132,7 +132,7 @@ impl Images {
     ) -> Result<(), Error> {
         for alternate_id in ids {
             let cluster = self.core.cluster();
-            let known = tag_name(tag).and_then(|tag| cluster.tag(Realm::DEFAULT, &tag).cloned());
+            let known = tag_name(tag).and_then(|tag| cluster.tag(&tag).cloned());
             let known = known.filter(|known| known.ids().any(|id| ids.iter().any(|it| it == id)));
             if let Some(known) = known.filter(|known| known.ids().all(|id| id != alternate_id)) {
                 let noted = Command::AddAlternateId {
@@ -149,7 +149,7 @@ impl Images {
     /// Returns the record of a tag before it is moved.
     pub fn tag_before(&self, tag: &str) -> Option<Arc<Tag>> {
         let cluster = self.core.cluster();
-        cluster.tag(Realm::DEFAULT, &tag_name(tag)?).cloned()
+        cluster.tag(&tag_name(tag)?).cloned()
     }
 
     /// Undoes the move of a tag after a failure.
@@ -174,7 +174,7 @@ impl Images {
         let hosts = self.core.fleet.hosts();
         for tag in tags {
             let is_left = |host: &Arc<Host>| host.is_up() && host.images().named(&tag).is_some();
-            let is_known = self.core.cluster().tag(Realm::DEFAULT, &tag).is_some();
+            let is_known = self.core.cluster().tag(&tag).is_some();
             if is_known && !hosts.values().any(is_left) {
                 self.commit_tag(Command::DropTag { tag }, caller).await?;
             }
@@ -309,7 +309,7 @@ impl Images {
         before: &Image,
     ) -> bool {
         // A tag without a record may resolve to another image on each node.
-        let is_recorded = |tag: &&String| self.core.cluster().tag(Realm::DEFAULT, tag).is_some();
+        let is_recorded = |tag: &&String| self.core.cluster().tag(tag).is_some();
         let Some(tag) = before.tag.as_ref().filter(is_recorded) else {
             return false;
         };

@@ -447,7 +447,7 @@ mod tests {
         let lost = |spec: &str, error| {
             let network = Network {
                 id: NetworkId::from_bytes([1; 32]),
-                realm: Realm::DEFAULT,
+                realm: Realm,
                 name: "front".to_owned(),
                 spec: spec.to_owned(),
                 created: Timestamp::UNIX_EPOCH,

@@ -27,7 +27,7 @@ use std::{fmt, io};
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
-use flotilla_model::{Caller, NodeId, Realm, RequestId, Volume};
+use flotilla_model::{Caller, NodeId, RequestId, Volume};
 use flotilla_planner::protection::backups::{is_slow, sources};
 use flotilla_planner::protection::{Statuses, Work, copies, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
@@ -259,14 +259,11 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
 
 fn record(cluster: &Cluster, name: &str) -> Result<Arc<Volume>, Error> {
     let missing = || Error::Rejected(ApiError::not_found(format!("get {name}: no such volume")));
-    cluster
-        .volume(Realm::DEFAULT, name)
-        .cloned()
-        .ok_or_else(missing)
+    cluster.volume(name).cloned().ok_or_else(missing)
 }
 
 fn primary_of(cluster: &Cluster, volume: &Volume) -> Result<NodeId, Error> {
-    volume_holds::check(cluster, volume.realm, &volume.spec.name).map_err(Error::Refused)?;
+    volume_holds::check(cluster, &volume.spec.name).map_err(Error::Refused)?;
     let why = || Error::Conflict(format!("volume {} is on no node yet", volume.spec.name));
     volume.primary().ok_or_else(why)
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flotilla_engine::{EngineReply, Host, ListKind};
-use flotilla_model::{Caller, Realm, VolumeLocation, VolumeSpec};
+use flotilla_model::{Caller, VolumeLocation, VolumeSpec};
 
 use super::Volumes;
 use crate::Error;
@@ -21,7 +21,7 @@ impl Volumes {
         let Some((host, _)) = self.missing_volume(name) else {
             return Ok(None);
         };
-        if self.core.cluster().volume_users(Realm::DEFAULT, name) == 0 {
+        if self.core.cluster().volume_users(name) == 0 {
             let result = self.confirm_volumes(&host).await;
             log_if_failed(&host, &name, &result);
         } else {
@@ -29,9 +29,7 @@ impl Volumes {
         }
         // Compose creates a volume that it does not find, and its containers would then start without their data.
         let cluster = self.core.cluster();
-        let is_protected = cluster
-            .volume(Realm::DEFAULT, name)
-            .is_some_and(|it| it.is_protected());
+        let is_protected = cluster.volume(name).is_some_and(|it| it.is_protected());
         match self.missing_volume(name).filter(|_| !is_protected) {
             Some((host, spec)) => self.add_volume_on(spec, &host, caller).await,
             None => Ok(None),
@@ -41,7 +39,7 @@ impl Volumes {
     /// Returns the host and the spec of a volume that is recorded as created, and that its host does not list.
     fn missing_volume(&self, name: &str) -> Option<(Arc<Host>, VolumeSpec)> {
         let cluster = self.core.cluster();
-        let volume = cluster.volume(Realm::DEFAULT, name)?;
+        let volume = cluster.volume(name)?;
         let VolumeLocation::On {
             node,
             is_created: true,

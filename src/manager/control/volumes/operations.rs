@@ -22,9 +22,7 @@ use std::time::Duration;
 use api_compat::containers::create::Create;
 use api_compat::json::view::View;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
-use flotilla_model::{
-    Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec,
-};
+use flotilla_model::{Caller, NodeId, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec};
 use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
@@ -134,11 +132,7 @@ impl Volumes {
             let _guard = self.locks.for_creation(host.info.id).await;
             host.ready()?;
             let node = host.info.id;
-            let before = self
-                .core
-                .cluster()
-                .volume(Realm::DEFAULT, &spec.name)
-                .cloned();
+            let before = self.core.cluster().volume(&spec.name).cloned();
             if before
                 .as_ref()
                 .is_some_and(|it| it.protection.hold.is_some())
@@ -203,7 +197,7 @@ impl Volumes {
         let lock = self.locks.for_creation(host.info.id).await;
         let cluster = self.core.cluster();
         for mounted in &wanted.volumes {
-            let record = cluster.volume(Realm::DEFAULT, &mounted.name);
+            let record = cluster.volume(&mounted.name);
             let lacking =
                 record.filter(|record| is_precreated(record) && !host.volumes().has(&mounted.name));
             let Some(record) = lacking else { continue };
@@ -238,7 +232,7 @@ impl Volumes {
         let until = term.began + STRAY_REMOVAL_GRACE;
         let is_at_risk = |name: &str| {
             let watch = stray_volumes::volume_watch(&cluster, node, name);
-            let record = cluster.volume(Realm::DEFAULT, name);
+            let record = cluster.volume(name);
             watch.is_some_and(|watch| watch.reserved <= term.last_earlier_command)
                 && record.is_some_and(|it| {
                     it.location
@@ -404,12 +398,7 @@ impl Volumes {
                 self.core.log_failure(forgotten);
                 // A shared volume that other nodes still have is not lost.
                 let is_shared = |volume: &Arc<Volume>| volume.spec.kind() == VolumeKind::Shared;
-                if !self
-                    .core
-                    .cluster()
-                    .volume(Realm::DEFAULT, name)
-                    .is_some_and(is_shared)
-                {
+                if !self.core.cluster().volume(name).is_some_and(is_shared) {
                     gone.push(name.clone());
                 }
             }
@@ -443,7 +432,7 @@ impl Volumes {
         caller: &Caller,
     ) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        if let Some(volume) = cluster.volume(Realm::DEFAULT, name).filter(|_| !is_partial) {
+        if let Some(volume) = cluster.volume(name).filter(|_| !is_partial) {
             nodes.extend(volume.location.nodes());
         }
         // The users, each with whether the caller may see it.
@@ -508,7 +497,7 @@ impl Volumes {
                 continue;
             }
             tracing::info!(volume = name, "a volume was removed on its engine");
-            let (node, record) = (host.info.id, cluster.volume(Realm::DEFAULT, &name));
+            let (node, record) = (host.info.id, cluster.volume(&name));
             let is_held = record.is_some_and(|it| it.is_protected() && it.primary() == Some(node));
             let forgotten = match is_held && cluster.feature_level() >= VOLUME_RECOVERY {
                 true => self

@@ -2,7 +2,7 @@
 
 use api_compat::containers::create::Create;
 use flotilla_engine::Host;
-use flotilla_model::{Caller, Realm, RequestId, VolumeSpec};
+use flotilla_model::{Caller, RequestId, VolumeSpec};
 use flotilla_planner::protection::labels;
 use flotilla_planner::view::volumes;
 use flotilla_state::{Command, Refusal, volume_holds};
@@ -55,7 +55,7 @@ impl Volumes {
         caller: &Caller,
     ) -> Result<(), Error> {
         let (name, chosen) = (spec.name.clone(), host.info.id);
-        let Err(hold) = volume_holds::check(&self.core.cluster(), Realm::DEFAULT, &name) else {
+        let Err(hold) = volume_holds::check(&self.core.cluster(), &name) else {
             return Ok(());
         };
         // A script that creates its volumes at every start must not choose an empty one.
@@ -84,7 +84,7 @@ impl Volumes {
     /// Fails if a node has lost a protected volume. Its engine would create an empty one.
     pub(super) async fn check_not_lost(&self, name: &str, host: &Host) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        let volume = cluster.volume(Realm::DEFAULT, name);
+        let volume = cluster.volume(name);
         let is_expected =
             volume.is_some_and(|it| it.is_protected() && it.primary() == Some(host.info.id));
         if !is_expected || host.volumes().has(name) {

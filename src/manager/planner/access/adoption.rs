@@ -5,7 +5,7 @@
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Grant, NetworkId, Realm, Team};
+use flotilla_model::{Grant, NetworkId, Team};
 
 use super::ownership::may_join;
 use crate::view::{View, is_anonymous, networks};
@@ -29,7 +29,7 @@ pub fn team_of_container<'a>(view: &View<'a>, container: &Container) -> Option<&
         .and_then(|label| label.str());
     let may_mount = |name: &str| {
         cluster
-            .volume(Realm::DEFAULT, name)
+            .volume(name)
             .is_none_or(|volume| match &volume.team {
                 Some(owner) => *owner == team.name,
                 None => is_anonymous(name),

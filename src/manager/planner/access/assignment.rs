@@ -11,7 +11,7 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::files::{Bind, paths};
 use flotilla_model::inventory::Container;
 use flotilla_model::{
-    LOCAL_DRIVER, Network, NodeId, Placement, Realm, Service, Team, VolumeKind, VolumeSpec,
+    LOCAL_DRIVER, Network, NodeId, Placement, Service, Team, VolumeKind, VolumeSpec,
 };
 use flotilla_state::{Cluster, Object, Refusal};
 use serde_json::Value;
@@ -55,8 +55,7 @@ pub fn find(view: &View<'_>, text: &str) -> Result<BTreeSet<Object>, ApiError> {
             .into_iter()
             .collect(),
         "volume" => {
-            let exists = cluster.volume(Realm::DEFAULT, name).is_some()
-                || !volume_holders(view, name).is_empty();
+            let exists = cluster.volume(name).is_some() || !volume_holders(view, name).is_empty();
             exists
                 .then(|| Object::Volume(name.to_owned()))
                 .into_iter()
@@ -79,7 +78,7 @@ pub fn unrecorded_copies(
     view: &View<'_>,
     name: &str,
 ) -> Result<Vec<(NodeId, VolumeSpec)>, ApiError> {
-    let record = view.cluster.volume(Realm::DEFAULT, name);
+    let record = view.cluster.volume(name);
     let copies = match record {
         Some(record) => ownership::unrecorded_holders(view, record),
         None => volume_holders(view, name)
@@ -202,7 +201,7 @@ pub fn check_volume(
         spec.driver == LOCAL_DRIVER && spec.options.as_ref().is_none_or(BTreeMap::is_empty)
     };
     if cluster
-        .volume(Realm::DEFAULT, name)
+        .volume(name)
         .is_none_or(|volume| is_plain(&volume.spec))
     {
         return Ok(None);

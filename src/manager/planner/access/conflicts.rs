@@ -5,7 +5,7 @@
 use std::fmt::Display;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{Realm, TeamName};
+use flotilla_model::TeamName;
 use flotilla_state::Cluster;
 
 use super::ownership::team_of_id;
@@ -30,7 +30,7 @@ pub fn describe(
 
 /// Returns the name of a container, unless the reader is in a team and the container is not.
 pub fn container_name<'a>(cluster: &Cluster, reader: Option<&TeamName>, name: &'a str) -> &'a str {
-    let placement = cluster.placement_named(Realm::DEFAULT, name);
+    let placement = cluster.placement_named(name);
     if reader.is_none() || reader == placement.and_then(|placement| placement.team.as_ref()) {
         name
     } else {
@@ -46,7 +46,7 @@ pub fn hide_name_holder(view: &View<'_>, team: &TeamName, name: &str, error: Api
     let owner = match holder.split('"').nth(1).and_then(|id| id.parse().ok()) {
         Some(id) => team_of_id(view, id),
         None => {
-            let reserved = view.cluster.placement_named(Realm::DEFAULT, name);
+            let reserved = view.cluster.placement_named(name);
             reserved.and_then(|placement| placement.team.as_ref())
         }
     };

@@ -7,7 +7,7 @@ use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Realm, Team, TeamName};
+use flotilla_model::{Team, TeamName};
 use flotilla_state::superseded::is_superseded_volume;
 
 use super::assignment::stack_in;
@@ -62,7 +62,7 @@ fn only_inherits(view: &View<'_>, container: &Container, project: &str) -> bool 
 /// An anonymous volume does not count, because it has no owner once its container is gone.
 fn has_foreign_volume(view: &View<'_>, team: &TeamName, project: &str) -> bool {
     let is_foreign = |name: &str| {
-        let record = view.cluster.volume(Realm::DEFAULT, name);
+        let record = view.cluster.volume(name);
         !is_anonymous(name) && record.is_none_or(|record| record.team.as_ref() != Some(team))
     };
     let mut recorded = view.cluster.volumes_of_group(project);

@@ -3,7 +3,7 @@
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::inventory::tag_name;
-use flotilla_model::{Caller, Realm, ServiceFile, Team};
+use flotilla_model::{Caller, ServiceFile, Team};
 
 use super::ownership;
 use crate::requests::containers::lookup::resolve;
@@ -74,8 +74,7 @@ pub fn find(
         }
         "image" => {
             // Some nodes may have an older image under a tag.
-            let recorded =
-                tag_name(reference).and_then(|tag| view.cluster.tag(Realm::DEFAULT, &tag));
+            let recorded = tag_name(reference).and_then(|tag| view.cluster.tag(&tag));
             if let Some(tag) = recorded {
                 return Some(Subject::new(reference, &tag.image));
             }

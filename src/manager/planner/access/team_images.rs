@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::inventory::{Image, Images};
-use flotilla_model::{Grant, Realm, Tag, Team};
+use flotilla_model::{Grant, Tag, Team};
 use flotilla_state::ImageIds;
 
 use super::images::may_use_name;
@@ -40,7 +40,7 @@ impl TeamImages {
             .iter()
             .flat_map(|node| named.iter().filter_map(|id| node.images.with_id(id)))
             .flat_map(|image| &image.tags)
-            .filter_map(|name| Some((name, view.cluster.tag(Realm::DEFAULT, name)?)))
+            .filter_map(|name| Some((name, view.cluster.tag(name)?)))
             .collect();
         let tags: Vec<_> = tags.into_values().cloned().collect();
         // The image that a tag was pointed at need not have that tag on any node.

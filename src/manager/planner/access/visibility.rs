@@ -7,7 +7,7 @@ use api_compat::images::reference::ImageRef;
 use api_compat::networks::list::is_builtin;
 use api_compat::protocol::route::Operation;
 use api_compat::system::event::Event;
-use flotilla_model::{ContainerId, Grant, Realm, Team, TeamName};
+use flotilla_model::{ContainerId, Grant, Team, TeamName};
 use flotilla_state::Cluster;
 use serde_json::{Value, json};
 
@@ -103,7 +103,7 @@ fn owner_of_actor<'a>(
         "network" => &cluster.network(id.parse().ok()?)?.team,
         "volume" => {
             // Volumes have no IDs, so an older event is about an earlier volume of this name.
-            let volume = cluster.volume(Realm::DEFAULT, id)?;
+            let volume = cluster.volume(id)?;
             let age = i128::from(at_nanos) - volume.created.as_nanosecond();
             (age >= -CLOCK_TOLERANCE_NANOS).then_some(&volume.team)?
         }

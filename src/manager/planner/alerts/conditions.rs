@@ -8,7 +8,7 @@ use flotilla_model::admin_api::{Manager, ManagerRole, VolumeStatus};
 use flotilla_model::inventory::{OomKill, RunState};
 use flotilla_model::monitoring_settings::DISK_LIMIT_PERCENT;
 use flotilla_model::parse::age;
-use flotilla_model::{NodeId, NodeStatus, Realm, Service, ServiceId, UpdateState};
+use flotilla_model::{NodeId, NodeStatus, Service, ServiceId, UpdateState};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
@@ -230,7 +230,7 @@ impl Findings<'_> {
 
     fn volume(&mut self, status: &VolumeStatus) {
         let (name, now) = (&status.name, self.view.now);
-        let Some(volume) = self.view.cluster.volume(Realm::DEFAULT, name) else {
+        let Some(volume) = self.view.cluster.volume(name) else {
             return;
         };
         if !status.problems.is_empty() {

@@ -86,7 +86,7 @@ impl StateDiff<'_> {
         ) {
             (Some(old), Some(new)) => self.renamed(old, new)?,
             (Some(_), None) => self.removed(one)?,
-            (None, _) => match self.before.placement_named(one.realm, &one.name) {
+            (None, _) => match self.before.placement_named(&one.name) {
                 Some(old) if is_original_of(one, old) => self.restored(old, one),
                 Some(old) if old.generation < one.generation => self.moved(old, one),
                 Some(old) if continues(old, one) => return None,
@@ -120,7 +120,7 @@ impl StateDiff<'_> {
     }
 
     fn removed(&self, old: &Placement) -> Option<Entry> {
-        let next = self.now.placement_named(old.realm, &old.name);
+        let next = self.now.placement_named(&old.name);
         if old.belongs_to_task()
             || next.is_some_and(|next| continues(old, next) || is_original_of(next, old))
         {

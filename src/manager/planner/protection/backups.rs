@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::extensions::labels;
 use api_compat::volumes::create::check_local_name;
 use api_compat::volumes::protection::{BackupSchedule, Options};
-use flotilla_model::{Findings, NodeId, Realm, TeamName, Volume, VolumeSpec};
+use flotilla_model::{Findings, NodeId, TeamName, Volume, VolumeSpec};
 use flotilla_protocol::agent::{Kind, Secret};
 use flotilla_protocol::keeper::{
     Bucket, Consistency, Creation, Location, Retention, Snapshot, Source,
@@ -84,7 +84,7 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
         .remove(name)
         .unwrap_or_else(|| BTreeSet::from([name.clone()]));
     let source = |name: String| {
-        let volume = view.cluster.volume(Realm::DEFAULT, &name)?;
+        let volume = view.cluster.volume(&name)?;
         let (options, mut labels) = (
             volume.options(),
             volume.spec.labels.clone().unwrap_or_default(),
@@ -306,7 +306,7 @@ impl Restore {
             ),
         };
         check_local_name(&name).map_err(|it| it.message)?;
-        let (existing, record) = (node_of(&name)?, view.cluster.volume(Realm::DEFAULT, &name));
+        let (existing, record) = (node_of(&name)?, view.cluster.volume(&name));
         record.map_or(Ok(()), |it| it.spec.check_protectable())?;
         if existing.is_some() && !self.overwrite {
             return Err(format!(
@@ -346,7 +346,7 @@ impl Restore {
         snapshot_millis: i64,
         labels: &BTreeMap<String, String>,
     ) -> Result<Option<TeamName>, String> {
-        let source = view.cluster.volume(Realm::DEFAULT, &self.volume);
+        let source = view.cluster.volume(&self.volume);
         let recorded = || {
             let team = labels.get(labels::TEAM)?.parse().ok()?;
             view.cluster.team(&team).is_ok().then_some(team)
@@ -356,7 +356,7 @@ impl Restore {
             Some(source) => source.team.clone(),
             None => recorded(),
         };
-        let Some(existing) = view.cluster.volume(Realm::DEFAULT, &target.name) else {
+        let Some(existing) = view.cluster.volume(&target.name) else {
             return Ok(owner);
         };
         let is_deliberate = target.overwrite && target.name != self.volume;
@@ -376,7 +376,7 @@ impl Restore {
         name: &str,
         mut labels: BTreeMap<String, String>,
     ) -> VolumeSpec {
-        if let Some(record) = view.cluster.volume(Realm::DEFAULT, name) {
+        if let Some(record) = view.cluster.volume(name) {
             return record.spec.clone();
         }
         let is_own =

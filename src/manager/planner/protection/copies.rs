@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
-use flotilla_model::{NodeId, Realm, Volume};
+use flotilla_model::{NodeId, Volume};
 use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::CopyStatus;
 use flotilla_state::{protection, volume_holds};
@@ -16,7 +16,7 @@ use crate::view::{View, volumes};
 
 /// Returns true if a node's copy of a volume can be deleted: the volume is gone, or its data is safe elsewhere.
 pub fn is_obsolete(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &str) -> bool {
-    let Some(volume) = view.cluster.volume(Realm::DEFAULT, name) else {
+    let Some(volume) = view.cluster.volume(name) else {
         // The record may be lost, and the volume may be on a node that is down.
         let is_complete = view.cluster.nodes().all(|it| has_listed(view, it.id));
         let copy = statuses.get(&node).and_then(|it| it.copies.get(name));
@@ -41,7 +41,7 @@ pub fn of_unknown_volumes(view: &View<'_>, statuses: &Statuses) -> BTreeSet<Stri
     let has_reported = |id| has_listed(view, id) || (view.cluster.is_down(id) && !view.is_up(id));
     let is_last = |(name, copy): &(&String, &CopyStatus)| {
         is_unknown(view, name, copy)
-            && view.cluster.volume(Realm::DEFAULT, name).is_none()
+            && view.cluster.volume(name).is_none()
             && view.cluster.nodes().all(|it| has_reported(it.id))
             && volumes::volume_holders(view, name).is_empty()
     };
@@ -59,7 +59,7 @@ pub fn forgotten<'a>(
             .copies
             .iter()
             .filter(|(name, copy)| is_unknown(view, name, copy));
-        unknown.filter_map(|(name, _)| Some((*node, view.cluster.volume(Realm::DEFAULT, name)?)))
+        unknown.filter_map(|(name, _)| Some((*node, view.cluster.volume(name)?)))
     })
 }
 
@@ -68,7 +68,7 @@ pub fn forgotten<'a>(
 pub fn is_disputed(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &str) -> bool {
     let copy = statuses.get(&node).and_then(|it| it.copies.get(name));
     let copy = copy.filter(|it| is_unknown(view, name, it));
-    let Some((copy, volume)) = copy.zip(view.cluster.volume(Realm::DEFAULT, name)) else {
+    let Some((copy, volume)) = copy.zip(view.cluster.volume(name)) else {
         return false;
     };
     let primary = volume.primary().and_then(|it| statuses.get(&it));
@@ -119,7 +119,7 @@ pub fn disputes(view: &View<'_>, statuses: &Statuses, name: &str) -> Vec<String>
 /// Returns a volume whose original is gone or out of reach, and of which this node has a copy.
 pub fn last_on<'a>(view: &View<'_>, statuses: &'a Statuses, node: NodeId) -> Option<&'a str> {
     let is_last = |(name, copy): &(&String, &CopyStatus)| {
-        let Some(volume) = view.cluster.volume(Realm::DEFAULT, name) else {
+        let Some(volume) = view.cluster.volume(name) else {
             return is_unknown(view, name, copy) && volumes::volume_holders(view, name).is_empty();
         };
         let is_original_gone = volume.protection.hold.is_some()

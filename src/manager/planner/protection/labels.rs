@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use api_compat::extensions::labels::{PREFIX, PROTECTION};
 use api_compat::volumes::protection::Options;
-use flotilla_model::{Realm, Volume};
+use flotilla_model::Volume;
 use flotilla_state::protection::ProtectionStep;
 use flotilla_state::{Cluster, VOLUME_RECOVERY};
 
@@ -16,7 +16,7 @@ pub fn step<'a>(
     name: &str,
     given: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Option<ProtectionStep> {
-    let before = cluster.volume(Realm::DEFAULT, name)?;
+    let before = cluster.volume(name)?;
     let labels = changes(before, given);
     if labels.is_empty() || cluster.feature_level() < VOLUME_RECOVERY {
         return None;
@@ -35,7 +35,7 @@ pub fn warnings(cluster: &Cluster, name: &str, given: &BTreeMap<String, String>)
     if own.is_empty() {
         return Vec::new();
     }
-    let volume = cluster.volume(Realm::DEFAULT, name);
+    let volume = cluster.volume(name);
     let options = match volume {
         Some(volume) => with(volume, &own).checked_options(),
         None => Options::parse(|label| own.get(label).map(String::as_str)),

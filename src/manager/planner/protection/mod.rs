@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::Liveness;
-use flotilla_model::{Arrival, ContainerId, NodeId, Realm, Volume};
+use flotilla_model::{Arrival, ContainerId, NodeId, Volume};
 use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::{CHECK_INTERVAL, Consistency, CopyStatus, PrimaryStatus, Status};
 use flotilla_protocol::lease::SILENCE;
@@ -205,7 +205,7 @@ pub fn missing_image(view: &View<'_>, volume: &Volume) -> Option<String> {
 pub fn is_stopped_for_copies(view: &View<'_>, id: ContainerId) -> bool {
     view.inventory.get(&id).is_some_and(|container| {
         let names = container.volumes.iter();
-        let mut volumes = names.filter_map(|name| view.cluster.volume(Realm::DEFAULT, name));
+        let mut volumes = names.filter_map(|name| view.cluster.volume(name));
         volumes.any(|it| it.options().pause.is_none()) && has_keeper(view, container.host.id)
     })
 }
@@ -262,7 +262,7 @@ pub(crate) fn pause_groups(
         .filter(|it| it.primary().is_some() && it.protection.hold.is_none() && is_member(it));
     let names = members.map(|it| it.spec.name.clone());
     let mut groups: BTreeMap<_, _> = names.map(|it| (it.clone(), BTreeSet::from([it]))).collect();
-    let node_of = |name: &String| view.cluster.volume(Realm::DEFAULT, name)?.primary();
+    let node_of = |name: &String| view.cluster.volume(name)?.primary();
     let nodes: BTreeSet<_> = groups.keys().filter_map(node_of).collect();
     let placements = nodes
         .into_iter()

@@ -31,7 +31,7 @@ pub fn find(
                 },
                 (_, Some(other)) => (doubt(name, other.info.name.as_str()), "Without that volume"),
                 (_, None) => {
-                    let why = volume_holds::check(view.cluster, volume.realm, name).err()?;
+                    let why = volume_holds::check(view.cluster, name).err()?;
                     (why.to_string(), "Once nothing writes to the original")
                 }
             };

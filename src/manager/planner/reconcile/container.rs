@@ -8,7 +8,7 @@ use api_compat::networks::create::Create;
 use flotilla_model::inventory::{Classification, ClusterNetwork, Container, RunState};
 use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
-    Realm, RequestId, Resources,
+    RequestId, Resources,
 };
 use flotilla_state::{
     Cause, Cluster, Command, Keep, MOVES, NewVolume, OWNERS, Object, Reservation, TeamStep,
@@ -452,7 +452,7 @@ fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
     if *placement.name == **name {
         return None;
     }
-    let holder = view.cluster.placement_named(Realm::DEFAULT, name);
+    let holder = view.cluster.placement_named(name);
     Some(match holder {
         Some(_) => Action::Run(placement.node, Job::RevertRename(container.id)),
         None => Action::Commit(Command::BeginRename {
@@ -532,7 +532,7 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
         };
         return vec![Action::Run(container.host.id, job)];
     }
-    let Some(holder) = view.cluster.placement_named(Realm::DEFAULT, &name) else {
+    let Some(holder) = view.cluster.placement_named(&name) else {
         let adopted = adoption(view, container, request);
         return adopted.into_iter().map(Action::Commit).collect();
     };
@@ -613,7 +613,7 @@ fn volumes_to_adopt(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
     };
     let team = team_of_container(view, container).map(|team| &team.name);
     let is_free = |name: &str| {
-        let record = view.cluster.volume(Realm::DEFAULT, name);
+        let record = view.cluster.volume(name);
         let bound = record.and_then(|record| record.location.bound());
         let claimant = record.and_then(|record| record.team.as_ref());
         // Binding a name that another team has only claimed would give that team the data.
@@ -680,7 +680,7 @@ pub(super) fn adopt_network(view: &View<'_>, container: &Container) -> Option<Co
         if let Some(record) = view.cluster.network(own.id) {
             return restore_node_number(record, &own, container.host.id);
         }
-        if let Some(other) = view.cluster.network_named(Realm::DEFAULT, &own.name) {
+        if let Some(other) = view.cluster.network_named(&own.name) {
             let is_unused = other.node().is_none()
                 && view.cluster.network_users(other.id) == 0
                 && service_networks::service_using_network(view.cluster, other.id).is_none();

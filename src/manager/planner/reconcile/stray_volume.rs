@@ -3,7 +3,7 @@
 //! **Invariant**: when in doubt, a volume is kept.
 
 use flotilla_model::inventory::Container;
-use flotilla_model::{LOCAL_DRIVER, Node, NodeId, Realm, VolumeLocation, VolumeOrigin, VolumeSpec};
+use flotilla_model::{LOCAL_DRIVER, Node, NodeId, VolumeLocation, VolumeOrigin, VolumeSpec};
 use flotilla_state::{Cluster, Command, VolumeWatch, deferred, stray_volumes};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -87,7 +87,7 @@ pub fn replaced_stray<'a>(
     name: &str,
 ) -> Option<&'a VolumeSpec> {
     let watch = stray_volumes::volume_watch(cluster, node, name)?;
-    let volume = cluster.volume(Realm::DEFAULT, name)?;
+    let volume = cluster.volume(name)?;
     let is_at_risk = volume.origin == VolumeOrigin::Requested
         && volume.location
             == VolumeLocation::On {

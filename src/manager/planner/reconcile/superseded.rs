@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::NodeId;
 use flotilla_model::inventory::RunState;
-use flotilla_model::{NodeId, Realm};
 use flotilla_state::{Cause, Command, superseded};
 
 use super::{Action, Job, Progress};
@@ -63,7 +63,7 @@ pub(super) fn stopping(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -
 /// recorded elsewhere, or only superseded containers mount them.
 fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     let (cluster, inventory) = (view.cluster, view.inventory);
-    let record = |name: &str| cluster.volume(Realm::DEFAULT, name);
+    let record = |name: &str| cluster.volume(name);
     let mut superseded = inventory.superseded_on(&node);
     // The move of a kept container has already superseded what it left behind.
     superseded.retain(|one| view.kept(one).is_none());

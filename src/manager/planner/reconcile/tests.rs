@@ -9,7 +9,7 @@ use flotilla_model::inventory::{
     ClusterNetwork, Container, Details, Facts, Health, Inventory, Liveness, Networks, Node,
     NodeInfo, Volumes,
 };
-use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Realm, Resources};
+use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Resources};
 use flotilla_state::{
     Envelope, MOVES, Move, NewCreateSpec, NewVolume, OVERLAYS, Reservation, RestartStep,
     SAFE_MOVES, deferred,
@@ -876,6 +876,6 @@ fn container_created_after_the_backup_gets_the_name() {
     });
     assert_eq!(world.action_names(Key::Request(request(1))), "Adopt");
     world.settle(Key::Request(request(1)));
-    let holder = world.cluster.placement_named(Realm::DEFAULT, "web");
+    let holder = world.cluster.placement_named("web");
     assert_eq!(holder.expect("exists").container, Some(new));
 }

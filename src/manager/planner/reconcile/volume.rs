@@ -1,6 +1,6 @@
 //! Handles volumes that were removed on a node's engine itself, and deferred removals.
 
-use flotilla_model::{NodeId, Realm, Volume, VolumeLocation};
+use flotilla_model::{NodeId, Volume, VolumeLocation};
 use flotilla_state::{Cluster, DeferredJob, superseded};
 
 use super::{Action, Job};
@@ -27,7 +27,7 @@ pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bo
         // Without its record, the standby copy could not be promoted.
         let own = &volume.protection;
         let has_copy = own.standby.is_some() || own.installing.is_some() || own.hold.is_some();
-        was_created && !has_copy && cluster.volume_users(volume.realm, name) == 0 && !has(name)
+        was_created && !has_copy && cluster.volume_users(name) == 0 && !has(name)
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));
     let gone = gone.map(|volume| volume.spec.name.as_str());
@@ -47,6 +47,6 @@ pub(super) fn is_obsolete(view: &View<'_>, node: NodeId, job: &DeferredJob) -> b
 
 /// Returns true if the record of the volume with this name includes the node.
 pub fn is_volume_recorded_on(cluster: &Cluster, node: NodeId, name: &str) -> bool {
-    let record = cluster.volume(Realm::DEFAULT, name);
+    let record = cluster.volume(name);
     record.is_some_and(|volume| volume.location.nodes().any(|at| at == node))
 }

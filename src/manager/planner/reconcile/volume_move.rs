@@ -57,8 +57,7 @@ pub(super) fn rescue(view: &View<'_>, node: NodeId, job: &DeferredJob) -> Option
     };
     let last = volume_moves::last_move_from(view.cluster, node, name)?;
     // Without a record on a node that is still there, a user has removed the volume.
-    let is_wanted =
-        view.cluster.volume(last.realm, name).is_some() || view.cluster.node(last.to).is_none();
+    let is_wanted = view.cluster.volume(name).is_some() || view.cluster.node(last.to).is_none();
     (is_wanted && has_failed_since(view, last)).then(|| {
         match superseded::is_superseded_volume(view.cluster, node, name) {
             true => Command::JobDone {

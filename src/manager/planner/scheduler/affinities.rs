@@ -15,7 +15,7 @@ use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::affinity::{Affinity, Subject};
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::{Container, Found, Image, Node};
-use flotilla_model::{NodeId, Placement, Realm, RequestId, TeamName};
+use flotilla_model::{NodeId, Placement, RequestId, TeamName};
 
 use crate::access::{images, ownership};
 use crate::scheduler::project_members::Role;
@@ -170,7 +170,7 @@ fn containers_named(
         all.retain(is_match);
         return (None, all);
     };
-    let committed = view.cluster.placement_named(Realm::DEFAULT, name).cloned();
+    let committed = view.cluster.placement_named(name).cloned();
     if let Some(team) = team {
         let committed = committed.filter(|placement| placement.team.as_ref() == Some(team));
         let seen = ownership::listed_container(view, team, name);

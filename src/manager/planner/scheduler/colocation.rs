@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
-use flotilla_model::{NetworkId, NodeId, Realm, VolumeLocation};
+use flotilla_model::{NetworkId, NodeId, VolumeLocation};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ impl ProjectHints {
                 network.is_none_or(|network| network.group.as_deref() == Some(group))
             }
             Shared::Volume(name) => {
-                let volume = view.cluster.volume(Realm::DEFAULT, name);
+                let volume = view.cluster.volume(name);
                 let of =
                     volume.and_then(|volume| volume.spec.labels.as_ref()?.get(COMPOSE_PROJECT));
                 volume.is_none() || of.is_some_and(|of| of == group)
@@ -109,7 +109,7 @@ fn is_fresh(now: Timestamp, noted: Timestamp) -> bool {
 fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
     match shared {
         Shared::Network(id) => networks::node_of_network(view, view.cluster.network(*id)?),
-        Shared::Volume(name) => match view.cluster.volume(Realm::DEFAULT, name)?.location {
+        Shared::Volume(name) => match view.cluster.volume(name)?.location {
             VolumeLocation::On { node, .. } => Some(node),
             VolumeLocation::Unbound
             | VolumeLocation::Shared { .. }

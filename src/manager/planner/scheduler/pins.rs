@@ -11,7 +11,7 @@ use std::sync::Arc;
 use api_compat::containers::create::{Create, DependencyKind, Volume as Mounted};
 use flotilla_model::inventory::{Ambiguous, Container, Found, Node};
 use flotilla_model::{
-    LOCAL_DRIVER, NodeId, Placement, Realm, Volume, VolumeKind, VolumeLocation, VolumeSpec,
+    LOCAL_DRIVER, NodeId, Placement, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use flotilla_state::{NewVolume, deferred, stray_volumes, superseded, volume_holds};
 
@@ -25,8 +25,8 @@ impl View<'_> {
     /// that ID.
     pub fn moved(&self, reference: &str) -> Option<&Arc<Placement>> {
         let name = reference.trim_start_matches('/');
-        let is_name = self.cluster.placement_named(Realm::DEFAULT, name).is_some()
-            || !self.inventory.named(name).is_empty();
+        let is_name =
+            self.cluster.placement_named(name).is_some() || !self.inventory.named(name).is_empty();
         (!is_name).then(|| self.cluster.placement_by_past_id(name))?
     }
 }
@@ -260,9 +260,9 @@ fn not_being_removed(view: &View<'_>, name: &str) -> Option<Pin> {
 
 fn volume_pin(view: &View<'_>, mounted: &Mounted<'_>) -> Result<Option<Pin>, Unplaceable> {
     let name = &mounted.name;
-    volume_holds::check(view.cluster, Realm::DEFAULT, name)
+    volume_holds::check(view.cluster, name)
         .map_err(|why| Unplaceable::Conflict(why.to_string()))?;
-    let record = view.cluster.volume(Realm::DEFAULT, name);
+    let record = view.cluster.volume(name);
     if let Some(bound) = record.and_then(|record| record.location.bound()) {
         return Ok(Some(Pin {
             nodes: BTreeSet::from([bound]),
@@ -306,7 +306,7 @@ fn driver_pin(view: &View<'_>, spec: &VolumeSpec) -> Option<Pin> {
 /// request describes them.
 pub fn new_volumes(view: &View<'_>, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
     let is_new = |volume: &&Mounted<'_>| {
-        let record = view.cluster.volume(Realm::DEFAULT, &volume.name);
+        let record = view.cluster.volume(&volume.name);
         record.is_none_or(|record| record.location == VolumeLocation::Unbound)
     };
     let listed = |name: &str| {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_model::inventory::{Container, Node};
-use flotilla_model::{Placement, PortOrigin, PublishedPort, Realm, Resources};
+use flotilla_model::{Placement, PortOrigin, PublishedPort, Resources};
 
 use super::View;
 use crate::access::conflicts::describe;
@@ -113,7 +113,7 @@ impl View<'_> {
     /// Finds the placement of a rescheduled container by name or former ID. Returns `None` if it was never moved.
     pub fn find_rescheduled(&self, reference: &str) -> Option<Arc<Placement>> {
         let name = reference.strip_prefix('/').unwrap_or(reference);
-        let named = self.cluster.placement_named(Realm::DEFAULT, name);
+        let named = self.cluster.placement_named(name);
         let named = named.filter(|placement| placement.is_rescheduled());
         named.or_else(|| self.moved(name)).cloned()
     }
@@ -129,11 +129,7 @@ impl View<'_> {
             let mut placements = self.cluster.placements_by_prefix(bare);
             placements.next().filter(|_| placements.next().is_none())
         };
-        let placement = self
-            .cluster
-            .placement_named(Realm::DEFAULT, name)
-            .or_else(by_id)?
-            .clone();
+        let placement = self.cluster.placement_named(name).or_else(by_id)?.clone();
         let is_on = |node: &str| {
             let host = self.cluster.node(placement.node);
             host.is_some_and(|host| host.name.as_str() == node || host.id.to_string() == node)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::{Container, Images, Liveness, Node, tag_name};
-use flotilla_model::{NodeId, Realm, Tag};
+use flotilla_model::{NodeId, Tag};
 use flotilla_state::{ImageIds, ImageObservation, resolve_image};
 use jiff::SignedDuration;
 
@@ -79,7 +79,7 @@ impl TagCache {
     pub fn image(&mut self, view: &View<'_>, reference: &str) -> Option<Arc<Image>> {
         let changes = view.inventory.image_changes();
         let tag = tag_name(reference);
-        let tag = tag.and_then(|tag| view.cluster.tag(Realm::DEFAULT, &tag).cloned());
+        let tag = tag.and_then(|tag| view.cluster.tag(&tag).cloned());
         let known = self.0.get(reference);
         if let Some(known) = known.filter(|known| known.changes == changes && known.tag == tag) {
             return known.image.clone();
@@ -121,7 +121,7 @@ impl View<'_> {
         let pointed = tag
             .as_ref()
             .filter(|_| is_pool)
-            .and_then(|tag| self.cluster.tag(Realm::DEFAULT, tag))
+            .and_then(|tag| self.cluster.tag(tag))
             .map(Arc::as_ref);
         let known = if is_pool {
             let ids = found.iter().map(|image| image.id.as_str());
@@ -177,7 +177,7 @@ impl View<'_> {
 /// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager
 /// has built it.
 pub fn is_tag_ahead(view: &View<'_>, reference: &str) -> bool {
-    let tag = tag_name(reference).and_then(|tag| view.cluster.tag(Realm::DEFAULT, &tag));
+    let tag = tag_name(reference).and_then(|tag| view.cluster.tag(&tag));
     let Some(tag) = tag.filter(|tag| view.now.duration_since(tag.at) < PROPAGATION_DELAY) else {
         return false;
     };
@@ -203,9 +203,8 @@ pub fn original_image(view: &View<'_>, name: &str, id: &str) -> OriginalImage {
 /// Returns true if images with this name count as the same although their IDs differ. That holds for a digest. It
 /// also holds for a tag without a record if nodes have different image stores, since their IDs cannot be compared.
 pub fn name_identifies_image(view: &View<'_>, name: &str) -> bool {
-    tag_name(name).is_none_or(|tag| {
-        view.cluster.tag(Realm::DEFAULT, &tag).is_none() && has_mixed_image_stores(view)
-    })
+    tag_name(name)
+        .is_none_or(|tag| view.cluster.tag(&tag).is_none() && has_mixed_image_stores(view))
 }
 
 /// Returns true if some nodes use containerd's image store and others do not.
@@ -292,7 +291,7 @@ pub fn keeps_local_image(view: &View<'_>, wanted: &Create<'_>, image: &str, node
 /// Returns the ID of the node's image with this tag, as long as the cluster has no record of the tag.
 pub fn own_image(view: &View<'_>, tag: &str, node: &Node) -> Option<String> {
     let tag = tag_name(tag)?;
-    let is_known = view.cluster.tag(Realm::DEFAULT, &tag).is_some();
+    let is_known = view.cluster.tag(&tag).is_some();
     let own = node.images.named(&tag).filter(|_| !is_known)?;
     Some(own.id.clone())
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_compat::containers::create::{Create, Dependency, DependencyKind};
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::{Container, Found, RunState};
-use flotilla_model::{NodeId, Placement, PortOrigin, Realm};
+use flotilla_model::{NodeId, Placement, PortOrigin};
 use flotilla_state::{connections, deferred, volume_holds, volume_moves};
 
 use super::View;
@@ -104,7 +104,7 @@ pub fn needs_exclusive(view: &View<'_>, wanted: &Create<'_>) -> bool {
 pub fn mounts_fenced_volume(view: &View<'_>, wanted: &Create<'_>) -> bool {
     wanted.volumes.iter().any(|mount| {
         let given = |name: &str| mount.labels.iter().find(|it| it.0 == name).map(|it| &*it.1);
-        let options = match view.cluster.volume(Realm::DEFAULT, &mount.name) {
+        let options = match view.cluster.volume(&mount.name) {
             Some(record) => record.options(),
             None => Options::parse(given).unwrap_or_default(),
         };

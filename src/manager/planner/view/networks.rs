@@ -9,7 +9,7 @@ use api_compat::containers::list_item::ItemFields;
 use api_compat::json::view as json_view;
 use api_compat::networks::list::is_builtin;
 use flotilla_model::inventory::{ClusterNetwork, Container, Node, RunState};
-use flotilla_model::{Network, NetworkId, NodeId, Placement, Realm, RequestId};
+use flotilla_model::{Network, NetworkId, NodeId, Placement, RequestId};
 use flotilla_state::Cluster;
 
 use super::View;
@@ -340,7 +340,7 @@ fn is_about_to_start(container: &Container, placement: &Placement) -> bool {
 /// Returns the network with this ID or name.
 pub fn called<'a>(cluster: &'a Cluster, reference: &str) -> Option<&'a Arc<Network>> {
     let by_id = reference.parse().ok().and_then(|id| cluster.network(id));
-    by_id.or_else(|| cluster.network_named(Realm::DEFAULT, reference))
+    by_id.or_else(|| cluster.network_named(reference))
 }
 
 /// Resolves `reference`. It is not treated as an ID prefix if an engine has an unmanaged network of that name.
@@ -355,7 +355,7 @@ fn resolve<'a>(
         return found;
     }
     if let Some((node, name)) = reference.split_once('/')
-        && let Some(network) = cluster.network_named(Realm::DEFAULT, name)
+        && let Some(network) = cluster.network_named(name)
         && network.node().is_some_and(|bound| is_node(node, bound))
     {
         return Some(network);

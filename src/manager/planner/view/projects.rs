@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
+use flotilla_model::NodeId;
 use flotilla_model::inventory::Node;
-use flotilla_model::{NodeId, Realm};
 use flotilla_state::superseded;
 
 use super::View;
@@ -128,7 +128,7 @@ fn footprint(view: &View<'_>, project: &str) -> Footprint {
         for volume in
             volumes.filter(|name| !superseded::is_superseded_volume(view.cluster, id, name))
         {
-            let record = view.cluster.volume(Realm::DEFAULT, volume);
+            let record = view.cluster.volume(volume);
             let is_recorded =
                 record.is_some_and(|record| record.location.nodes().any(|at| at == id));
             let nodes = match is_recorded {

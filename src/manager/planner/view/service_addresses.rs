@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_compat::swarm::service_spec::{EndpointMode, ServiceSpec};
 use flotilla_model::inventory::Container;
-use flotilla_model::{Network, NetworkId, Owner, Placement, Realm, Service, Task};
+use flotilla_model::{Network, NetworkId, Owner, Placement, Service, Task};
 use flotilla_state::{connections, service_addresses};
 
 use super::View;
@@ -51,7 +51,7 @@ impl View<'_> {
 fn network_joined<'a>(view: &'a View<'a>, target: &str) -> Option<&'a Arc<Network>> {
     let id = target.parse().ok();
     let by_id = id.and_then(|id| view.cluster.network(id));
-    by_id.or_else(|| view.cluster.network_named(Realm::DEFAULT, target))
+    by_id.or_else(|| view.cluster.network_named(target))
 }
 
 /// Returns the service's name, followed by its aliases in the network.

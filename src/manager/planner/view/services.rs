@@ -159,7 +159,7 @@ pub fn observe(view: &View<'_>, task: &Task) -> TaskObservation {
 /// Returns true if the task must wait for its node, because it has a volume there or its service is global.
 pub fn is_pinned_to_node(view: &View<'_>, placement: &Placement) -> bool {
     let is_there = |name: &String| {
-        let volume = view.cluster.volume(placement.realm, name);
+        let volume = view.cluster.volume(name);
         volume.is_some_and(|volume| volume.location.bound().is_some())
     };
     placement.is_of_global_service() || placement.volumes.iter().any(is_there)

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use flotilla_model::inventory::{Classification, Container, superseded};
-use flotilla_model::{ContainerId, NodeId, Placement, Realm};
+use flotilla_model::{ContainerId, NodeId, Placement};
 use flotilla_state::{Cause, Cluster, cancelled_moves};
 
 use super::View;
@@ -81,7 +81,7 @@ fn volumes_elsewhere<'a>(
     cluster: &Cluster,
 ) -> impl Iterator<Item = (&'a str, NodeId)> {
     let bound = |name: &'a str| {
-        let record = cluster.volume(Realm::DEFAULT, name)?;
+        let record = cluster.volume(name)?;
         Some((name, record.location.bound()?))
     };
     let names = container.volumes.iter().map(AsRef::as_ref);
@@ -157,7 +157,7 @@ fn classification(
 fn is_replaced(container: &Container, cluster: &Cluster, created_at: &CreatedAt<'_>) -> bool {
     let node = container.host.id;
     let names = container.names.iter();
-    let named = names.filter_map(|name| cluster.placement_named(Realm::DEFAULT, name));
+    let named = names.filter_map(|name| cluster.placement_named(name));
     let elsewhere: Vec<_> = volumes_elsewhere(container, cluster).collect();
     let mounting = elsewhere.iter().flat_map(|(volume, at)| {
         let mounts = move |other: &&Arc<Placement>| other.volumes.iter().any(|name| name == volume);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::inventory::Node;
-use flotilla_model::{ContainerId, LOCAL_DRIVER, NodeId, Placement, Realm, VolumeKind, VolumeSpec};
+use flotilla_model::{ContainerId, LOCAL_DRIVER, NodeId, Placement, VolumeKind, VolumeSpec};
 use flotilla_state::{deferred, stray_volumes, superseded, volume_moves};
 
 use super::View;
@@ -61,7 +61,7 @@ pub fn has_any_volume(view: &View<'_>, node: NodeId, name: &str) -> bool {
 
 /// Returns true if the volume is being copied to this node. A partial copy does not count as a volume.
 fn is_volume_arriving(view: &View<'_>, node: NodeId, name: &str) -> bool {
-    let moving = volume_moves::volume_move_of(view.cluster, Realm::DEFAULT, name);
+    let moving = volume_moves::volume_move_of(view.cluster, name);
     moving.is_some_and(|moving| moving.is_copying() && moving.to == node)
 }
 
@@ -129,7 +129,7 @@ pub fn check_volume_can_leave(view: &View<'_>, node: NodeId, name: &str) -> Resu
 
 /// Returns the spec of a volume by its record, or as its node lists it.
 fn volume_spec(view: &View<'_>, node: NodeId, name: &str) -> Option<VolumeSpec> {
-    let record = view.cluster.volume(Realm::DEFAULT, name);
+    let record = view.cluster.volume(name);
     let record = record.map(|record| record.spec.clone());
     record.or_else(|| view.inventory.node(node)?.volumes.spec(name))
 }
@@ -142,7 +142,7 @@ pub fn replicated(view: &View<'_>, placement: &Placement) -> BTreeSet<String> {
         .flat_map(|seen| seen.volumes.iter())
         .map(AsRef::as_ref);
     let names = placement.volumes.iter().map(String::as_str).chain(besides);
-    let records = names.filter_map(|name| view.cluster.volume(placement.realm, name));
+    let records = names.filter_map(|name| view.cluster.volume(name));
     let records = records.filter(|it| it.is_replicated() && it.primary() == Some(placement.node));
     records.map(|it| it.spec.name.clone()).collect()
 }
@@ -167,7 +167,7 @@ pub fn pinned_by_other(
     let all = named.chain(besides.map(AsRef::as_ref));
     all.filter(|name| !except.contains(*name))
         .find_map(|name| {
-            if let Some(record) = view.cluster.volume(placement.realm, name) {
+            if let Some(record) = view.cluster.volume(name) {
                 // An adopted container mounts data under a name that a team has claimed since.
                 let is_contested = || {
                     placement.volumes.iter().all(|recorded| recorded != name)

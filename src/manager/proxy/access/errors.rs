@@ -2,7 +2,7 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_control::Error;
-use flotilla_model::{Caller, Realm, Team, TeamName};
+use flotilla_model::{Caller, Team, TeamName};
 use flotilla_planner::access::conflicts::hide_name_holder;
 use flotilla_planner::access::ownership::team_of_id;
 use flotilla_planner::view::View;
@@ -46,7 +46,7 @@ fn hide_users(view: &View<'_>, team: &TeamName, error: Error) -> ApiError {
         service.is_some_and(|service| service.team.as_ref() == owner)
     };
     let is_own_network = |name: &str| {
-        let network = view.cluster.network_named(Realm::DEFAULT, name);
+        let network = view.cluster.network_named(name);
         network.is_some_and(|network| network.team.as_ref() == owner)
     };
     match error {

@@ -8,7 +8,7 @@ use flotilla_planner::view::{View, moves};
 pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
     let containers: Vec<_> = known.running.values().cloned().collect();
     let runs = |name: &&String| {
-        let placement = view.cluster.placement_named(known.realm, name);
+        let placement = view.cluster.placement_named(name);
         placement.is_none_or(|placement| {
             !placement.should_be_running() || moves::has_begun(view, placement)
         })

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use flotilla_model::admin_api::{self, Kind, Node, State, Superseded};
 use flotilla_model::inventory::{self, Health, Liveness};
-use flotilla_model::{Endpoint, NodeId, Realm};
+use flotilla_model::{Endpoint, NodeId};
 use flotilla_planner::view::View;
 use flotilla_state::superseded;
 use jiff::Timestamp;
@@ -88,7 +88,7 @@ fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
             let was = container.superseded.as_ref()?.name.to_string();
             let name = container.name();
             let is_unique = inventory.named(&name).len() == 1;
-            let now = cluster.placement_named(Realm::DEFAULT, &was);
+            let now = cluster.placement_named(&was);
             Some(Superseded {
                 kind: Kind::Container,
                 name: if is_unique {
@@ -105,7 +105,7 @@ fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
     all.sort_by(|one, other| one.name.cmp(&other.name));
     let volumes = superseded::superseded_volumes_on(cluster, node.id);
     all.extend(volumes.map(|was| {
-        let now = cluster.volume(Realm::DEFAULT, was);
+        let now = cluster.volume(was);
         Superseded {
             kind: Kind::Volume,
             name: format!("{}/{was}", node.name),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use flotilla_control::VolumeMoveInput;
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
-use flotilla_model::{Caller, Realm, VolumeMove as Known};
+use flotilla_model::{Caller, VolumeMove as Known};
 use flotilla_state::volume_moves;
 use http::StatusCode;
 
@@ -84,6 +84,6 @@ pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome
 fn latest(proxy: &Proxy, volume: &str) -> Result<Arc<Known>, ApiError> {
     let cluster = proxy.manager.cluster();
     let name = volume.rsplit('/').next().unwrap_or(volume);
-    let known = volume_moves::volume_move_of(&cluster, Realm::DEFAULT, name).cloned();
+    let known = volume_moves::volume_move_of(&cluster, name).cloned();
     known.ok_or_else(|| ApiError::not_found(format!("volume {volume} is not being moved")))
 }

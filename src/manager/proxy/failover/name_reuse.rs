@@ -5,7 +5,6 @@
 
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
-use flotilla_model::Realm;
 use jiff::Timestamp;
 
 use crate::Proxy;
@@ -24,7 +23,7 @@ impl ReuseGuard {
         let assigned = match exchange.route.operation {
             Operation::VolumeRemove => {
                 let cluster = proxy.manager.cluster();
-                cluster.volume(Realm::DEFAULT, name).map(|it| it.created)
+                cluster.volume(name).map(|it| it.created)
             }
             Operation::ImageRemove => proxy.manager.images.tag_before(name).map(|tag| tag.at),
             _ => None,

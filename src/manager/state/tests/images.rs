@@ -76,7 +76,7 @@ fn tag_keeps_its_latest_target() {
     // An alternate ID of an earlier image is not recorded.
     command(alternate_id("b", "y"));
     let ids = |world: &World| {
-        let tag = world.cluster.tag(Realm::DEFAULT, "it:1")?;
+        let tag = world.cluster.tag("it:1")?;
         Some(tag.ids().map(str::to_owned).collect::<Vec<_>>())
     };
     assert_eq!(ids(&world), Some(vec!["a".to_owned(), "x".to_owned()]));

@@ -693,10 +693,7 @@ fn rename_holds_both_names_until_it_ends() {
     world.ok(rename(2, "third"));
     world.ok(end(2, Keep::Old));
     world.ok(Command::Reserve(reservation(3, "third", 1)));
-    let holder = world
-        .cluster
-        .placement_named(Realm::DEFAULT, "new")
-        .expect("held");
+    let holder = world.cluster.placement_named("new").expect("held");
     assert_eq!(holder.request, request(1));
 }
 
@@ -807,12 +804,7 @@ fn a_node_in_use_stays_unless_forced() {
          then stay on the engine, unmanaged, and their names are released"
     );
     world.ok(remove(true));
-    assert!(
-        world
-            .cluster
-            .placement_named(Realm::DEFAULT, "web")
-            .is_none()
-    );
+    assert!(world.cluster.placement_named("web").is_none());
     let duplicate = Command::AddNode {
         node: node(3),
         name: "host2".parse().expect("valid"),

@@ -103,10 +103,7 @@ fn a_promotion_needs_its_seal_a_lost_node_and_all_containers() {
         .apply(promote("data", 7, move_db()))
         .expect("accepted");
 
-    let volume = world
-        .cluster
-        .volume(Realm::DEFAULT, "data")
-        .expect("a volume");
+    let volume = world.cluster.volume("data").expect("a volume");
     assert_eq!(volume.location.bound(), Some(node(2)));
     assert!(volume.protection.installing.is_some());
     assert_eq!(
@@ -132,10 +129,7 @@ fn the_only_reachable_copy_is_not_removed_with_a_node() {
 #[test]
 fn the_source_outlives_a_destination_that_never_installed_its_copy() {
     let mut world = replicated();
-    let volume = world
-        .cluster
-        .volume(Realm::DEFAULT, "data")
-        .expect("a volume");
+    let volume = world.cluster.volume("data").expect("a volume");
     let moved = crate::protection::relocated(volume, node(2), Some(7));
     world.ok(remove(1));
     world.cluster.put_volume(moved);

@@ -15,13 +15,7 @@ fn set_time(world: &mut World, to: i64) {
 #[test]
 fn backups_continue_their_history_after_the_clock_is_set_back() {
     let mut world = replicated();
-    let volume = |world: &World| {
-        world
-            .cluster
-            .volume(Realm::DEFAULT, "data")
-            .unwrap()
-            .clone()
-    };
+    let volume = |world: &World| world.cluster.volume("data").unwrap().clone();
     let (created, began) = (volume(&world).created, second(world.now));
     world.ok(step("data", ProtectionStep::BackedUp(began)));
     set_time(&mut world, -7200);

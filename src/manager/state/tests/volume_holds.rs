@@ -14,7 +14,7 @@ fn remove_node(number: u8) -> Command {
 }
 
 fn hold(world: &World) -> Option<Hold> {
-    let volume = world.cluster.volume(Realm::DEFAULT, "data");
+    let volume = world.cluster.volume("data");
     volume.expect("a record").protection.hold.clone()
 }
 
@@ -94,7 +94,7 @@ fn a_recovered_move_neither_resumes_nor_removes_its_destinations_data() {
     let mut world = replicated();
     world.ok(Command::BeginVolumeMove(flotilla_model::VolumeMove {
         id: request(9),
-        realm: Realm::DEFAULT,
+        realm: flotilla_model::Realm,
         volumes: ["data".to_owned()].into(),
         from: node(1),
         to: node(2),
@@ -138,7 +138,7 @@ fn choosing_one_volumes_data_keeps_the_record_of_its_sibling() {
     hold_recovered(&mut world.cluster);
     assert!(world.cluster.nodes().all(|it| !it.confirmed_lost));
     world.ok(add("data", 2));
-    let record = |name| world.cluster.volume(Realm::DEFAULT, name).expect(name);
+    let record = |name| world.cluster.volume(name).expect(name);
     assert_eq!(
         (record("data").primary(), hold(&world)),
         (Some(node(2)), None)
@@ -160,10 +160,7 @@ fn only_a_promoted_copy_continues_the_backups_of_a_lost_volume() {
             },
         );
         world.ok(Command::LocateVolume { name, found });
-        let volume = world
-            .cluster
-            .volume(Realm::DEFAULT, "data")
-            .expect("a record");
+        let volume = world.cluster.volume("data").expect("a record");
         assert_eq!(volume.protection.was_lost, promoted.is_none());
     }
 }
@@ -182,7 +179,7 @@ fn a_users_choice_starts_new_backups_but_a_restore_continues_them() {
             on: Some(node(2)),
             is_created: true,
         });
-        let volume = world.cluster.volume(Realm::DEFAULT, "data");
+        let volume = world.cluster.volume("data");
         assert_eq!(volume.expect("a record").protection.was_lost, !is_restored);
     }
 }
@@ -200,7 +197,7 @@ fn a_node_that_has_not_installed_its_copy_is_not_recognised() {
         found,
     });
     world.ok(remove_node(2));
-    let volume = world.cluster.volume(Realm::DEFAULT, "data");
+    let volume = world.cluster.volume("data");
     assert_eq!(
         volume.expect("a record").protection.identity.as_deref(),
         Some("")

@@ -9,7 +9,7 @@ use crate::{deferred, volume_moves};
 pub(super) fn begin(number: u8, volume: &str, from: u8, to: u8) -> Command {
     Command::BeginVolumeMove(VolumeMove {
         id: request(100 + number),
-        realm: Realm::DEFAULT,
+        realm: flotilla_model::Realm,
         volumes: [volume.to_owned()].into(),
         from: node(from),
         to: node(to),
@@ -50,7 +50,7 @@ fn switch(moves: Vec<Move>) -> Command {
 }
 
 fn place(world: &World) -> Option<NodeId> {
-    let record = world.cluster.volume(Realm::DEFAULT, "data");
+    let record = world.cluster.volume("data");
     record.and_then(|record| record.location.bound())
 }
 

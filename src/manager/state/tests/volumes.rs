@@ -206,7 +206,7 @@ fn a_name_belongs_to_one_driver() {
     );
     // The first volume stays as it was, as on an engine.
     world.ok(add_volume(volume_spec("data", &[("a", "b")])));
-    let volume = world.cluster.volume(Realm::DEFAULT, "data");
+    let volume = world.cluster.volume("data");
     assert_eq!(volume.expect("a record").spec, volume_spec("data", &[]));
 }
 
@@ -286,7 +286,7 @@ fn a_kept_stray_is_recorded_if_its_name_is_free() {
             kept: true,
             spec,
         });
-        let record = world.cluster.volume(Realm::DEFAULT, "data");
+        let record = world.cluster.volume("data");
         record.map(|record| record.location.clone())
     };
     let expected = VolumeLocation::On {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_model::{Realm, VolumeMove};
+use flotilla_model::VolumeMove;
 use flotilla_planner::overlay::protocol::keeper::Job;
 use flotilla_state::protection::{self, ProtectionStep};
 use flotilla_state::{Cluster, Command};
@@ -81,6 +81,6 @@ impl Rescheduler {
 
 /// Returns those of the volumes that have a standby or backups.
 pub(super) fn protected(cluster: &Cluster, mut names: BTreeSet<String>) -> BTreeSet<String> {
-    names.retain(|name| (cluster.volume(Realm::DEFAULT, name)).is_some_and(|it| it.is_protected()));
+    names.retain(|name| (cluster.volume(name)).is_some_and(|it| it.is_protected()));
     names
 }

@@ -127,7 +127,7 @@ impl Rescheduler {
                 })?;
                 let begin = VolumeMove {
                     id,
-                    realm: Realm::DEFAULT,
+                    realm: Realm,
                     volumes: departure.volumes,
                     from: input.from,
                     to: input.to,
@@ -180,7 +180,7 @@ impl Rescheduler {
     ) -> Result<(), Error> {
         let (from, to) = (self.host_of(input.from)?, self.host_of(input.to)?);
         for volume in &departure.volumes {
-            let lacks = self.core.cluster().volume(Realm::DEFAULT, volume).is_none();
+            let lacks = self.core.cluster().volume(volume).is_none();
             if let Some(spec) = from.volumes().spec(volume).filter(|_| lacks) {
                 self.volumes
                     .add_volume(spec, Some(input.from), caller)
@@ -461,7 +461,7 @@ impl Rescheduler {
         let cluster = self.core.cluster();
         let _guard = self.volumes.lock_for_creation(to.info.id).await;
         for name in &moving.volumes {
-            let record = cluster.volume(moving.realm, name);
+            let record = cluster.volume(name);
             let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
             let removed = in_time(to, to.remove_volume(name)).await;
             removed.map_err(|error| format!("{}: {error}", to.info.name))?;

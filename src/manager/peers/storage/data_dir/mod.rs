@@ -429,7 +429,7 @@ mod tests {
             let deadline = clock::deadline(std::time::Duration::from_secs(5));
             let index = data.store.read_index(deadline).await.expect("leads");
             let cluster = data.store.at_least(index, deadline).await.expect("there");
-            let web = cluster.placement_named(flotilla_model::Realm::DEFAULT, "web");
+            let web = cluster.placement_named("web");
             let web = web.expect("there");
             assert_eq!(
                 web.container,

@@ -306,10 +306,7 @@ mod tests {
         status.wait_for(Status::is_leader).await.expect("leads");
         assert_eq!(status.borrow().members.len(), 1);
         let view = data.store.view();
-        assert!(
-            view.placement_named(flotilla_model::Realm::DEFAULT, "web")
-                .is_some()
-        );
+        assert!(view.placement_named("web").is_some());
         let deadline = clock::deadline(std::time::Duration::from_secs(5));
         let create_spec_id = data
             .store

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use flotilla_model::{ClientRole, Realm};
+use flotilla_model::ClientRole;
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_peers::storage::recovery;
 use flotilla_state::{Cluster, protection, uploads};
@@ -87,7 +87,7 @@ async fn assert_uploads(data: &Data, cluster: &Cluster) {
 
 fn assert_protection(data: &Data, cluster: &Cluster) {
     let (alpha, beta) = (node(cluster, "alpha").id, node(cluster, "beta").id);
-    let volume = cluster.volume(Realm::DEFAULT, "data").expect("a volume");
+    let volume = cluster.volume("data").expect("a volume");
     let state = &volume.protection;
     assert_eq!(volume.primary(), Some(alpha));
     assert_eq!(state.standby.map(|it| it.node), Some(beta));

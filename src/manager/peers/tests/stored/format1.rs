@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use flotilla_model::{OnNodeLoss, PortOrigin, Realm, Resources};
+use flotilla_model::{OnNodeLoss, PortOrigin, Resources};
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_peers::storage::recovery;
 use flotilla_state::{Cluster, DeferredJob, Format1Replay, deferred};
@@ -92,12 +92,12 @@ fn assert_placements(cluster: &Cluster) {
 fn assert_other_objects(cluster: &Cluster) {
     let networks = sorted(cluster.networks().map(|it| it.name.clone()));
     assert_eq!(networks, ["front", "net-1", "net-2"]);
-    let network = |name| cluster.network_named(Realm::DEFAULT, name).expect(name);
+    let network = |name| cluster.network_named(name).expect(name);
     assert!(network("front").spec.contains(r#""tier":"front""#));
     assert_eq!(placement(cluster, "web").networks, [network("front").id]);
     let volumes = sorted(cluster.volumes().map(|it| it.spec.name.clone()));
     assert_eq!(volumes, ["unused", "uploads"]);
-    let uploads = cluster.volume(Realm::DEFAULT, "uploads").expect("a volume");
+    let uploads = cluster.volume("uploads").expect("a volume");
     assert_eq!(uploads.location.bound(), Some(node(cluster, "alpha").id));
     assert_eq!(json!(uploads.spec.labels), json!({"keep": "yes"}));
     assert!(cluster.tags().any(|tag| tag.name.ends_with("app:v1")));

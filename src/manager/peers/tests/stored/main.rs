@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use flotilla_model::{Node, Placement, Realm};
+use flotilla_model::{Node, Placement};
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, View, audit};
@@ -103,7 +103,7 @@ fn node<'a>(cluster: &'a Cluster, name: &str) -> &'a Node {
 }
 
 fn placement<'a>(cluster: &'a Cluster, name: &str) -> &'a Placement {
-    cluster.placement_named(Realm::DEFAULT, name).expect(name)
+    cluster.placement_named(name).expect(name)
 }
 
 fn sorted(texts: impl Iterator<Item = String>) -> Vec<String> {

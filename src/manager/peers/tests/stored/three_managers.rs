@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use flotilla_model::{Realm, Strategy};
+use flotilla_model::Strategy;
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_peers::storage::recovery;
 use flotilla_state::Cluster;
@@ -47,7 +47,7 @@ async fn assert_everything(path: &Path, fixture: &Path) {
         (Strategy::Binpack, 20_000)
     );
     assert!(cluster.tags().any(|tag| tag.name.ends_with("app:v1")));
-    let uploads = cluster.volume(Realm::DEFAULT, "uploads").expect("a volume");
+    let uploads = cluster.volume("uploads").expect("a volume");
     assert_eq!(uploads.location.bound(), Some(node(&cluster, "alpha").id));
     let spec = create_spec(&data, placement(&cluster, "plain")).await;
     assert!(spec.contains("uploads:/uploads"), "{spec}");
@@ -70,9 +70,7 @@ fn assert_certificates(data: &Data, cluster: &Cluster) {
 async fn assert_services(data: &Data, cluster: &Cluster) {
     let networks = sorted(cluster.networks().map(|it| it.name.clone()));
     assert_eq!(networks, ["back", "front"]);
-    let back = cluster
-        .network_named(Realm::DEFAULT, "back")
-        .expect("a network");
+    let back = cluster.network_named("back").expect("a network");
     let overlay = back.overlay.as_ref().expect("an overlay");
     assert_eq!(overlay.subnet.to_string(), "10.200.0.0/16");
     assert!(overlay.numbers.contains_key(&node(cluster, "beta").id));

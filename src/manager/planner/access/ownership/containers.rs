@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Ambiguous, Container};
-use flotilla_model::{ContainerId, NodeId, Placement, Realm, TeamName};
+use flotilla_model::{ContainerId, NodeId, Placement, TeamName};
 use flotilla_state::Cluster;
 
 use crate::requests::containers::lookup::resolve;
@@ -84,7 +84,7 @@ pub fn container(view: &View<'_>, team: &TeamName, reference: &str) -> Result<St
         let host = view.inventory.node(placement.node);
         node.is_none_or(|node| host.is_some_and(|host| host.info.is(node)))
     };
-    if let Some(placement) = view.cluster.placement_named(Realm::DEFAULT, name)
+    if let Some(placement) = view.cluster.placement_named(name)
         && placement.team.as_ref() == Some(team)
         && is_on_node(placement)
     {

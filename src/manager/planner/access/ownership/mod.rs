@@ -15,7 +15,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::inventory::Container;
-use flotilla_model::{PublishedPort, Realm, Service, ServiceFile, Team, TeamName};
+use flotilla_model::{PublishedPort, Service, ServiceFile, Team, TeamName};
 use flotilla_state::{Cluster, Object, Refusal};
 
 pub use self::containers::{
@@ -167,13 +167,8 @@ pub fn warnings<'a>(
     volumes: impl Iterator<Item = &'a str>,
     networks: impl Iterator<Item = &'a str>,
 ) -> Vec<String> {
-    let volumes = volumes.filter_map(|name| {
-        Some((
-            "volume",
-            name,
-            cluster.volume(Realm::DEFAULT, name)?.team.clone()?,
-        ))
-    });
+    let volumes =
+        volumes.filter_map(|name| Some(("volume", name, cluster.volume(name)?.team.clone()?)));
     let networks =
         networks.filter_map(|name| Some(("network", name, called(cluster, name)?.team.clone()?)));
     let used = volumes.chain(networks);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{Grant, Network, NetworkId, NodeId, Realm, Team};
+use flotilla_model::{Grant, Network, NetworkId, NodeId, Team};
 use flotilla_state::Cluster;
 
 use super::{is_prefix, sole};
@@ -21,7 +21,7 @@ pub fn joinable_networks<'a>(cluster: &'a Cluster, team: &Team) -> Vec<&'a Arc<N
     let mut all: Vec<_> = cluster.networks_of(&team.name).collect();
     for grant in &team.grants {
         if let Grant::Network(name) = grant {
-            all.extend(cluster.network_named(Realm::DEFAULT, name));
+            all.extend(cluster.network_named(name));
         }
     }
     all.sort_by_key(|network| network.id);

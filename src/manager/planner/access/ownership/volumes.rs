@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{NodeId, Realm, Team, TeamName, Volume};
+use flotilla_model::{NodeId, Team, TeamName, Volume};
 use flotilla_state::Object;
 use flotilla_state::stray_volumes::volume_watch;
 
@@ -26,7 +26,7 @@ pub(in crate::access) fn owns_recorded_volume(
     reference: &str,
 ) -> bool {
     let own = |name: &str| {
-        let record = view.cluster.volume(Realm::DEFAULT, name);
+        let record = view.cluster.volume(name);
         record.filter(|record| record.team.as_ref() == Some(team))
     };
     let Some((node, name)) = reference.split_once('/') else {
@@ -51,7 +51,7 @@ pub(in crate::access) fn anonymous_volumes(
             continue;
         };
         for name in &container.volumes {
-            let record = view.cluster.volume(Realm::DEFAULT, name);
+            let record = view.cluster.volume(name);
             if volumes::is_anonymous(name)
                 && node.volumes.has(name)
                 && record.is_none_or(|record| record.team.is_none())
@@ -86,8 +86,7 @@ pub fn volume_lists(view: &View<'_>, team: &TeamName) -> NodeLists {
 }
 
 fn volume_exists(view: &View<'_>, name: &str) -> bool {
-    view.cluster.volume(Realm::DEFAULT, name).is_some()
-        || view.inventory.nodes().any(|node| node.volumes.has(name))
+    view.cluster.volume(name).is_some() || view.inventory.nodes().any(|node| node.volumes.has(name))
 }
 
 /// Returns the nodes with a volume of this name that the cluster did not create for it, and would take for it. Such a volume
@@ -112,7 +111,7 @@ pub(crate) fn unrecorded_holders(view: &View<'_>, record: &Volume) -> Vec<NodeId
 /// Fails if a team has the name of a volume, and a node has other data under that name. Using the volume would give
 /// that data to the team.
 pub fn check_uncontested(view: &View<'_>, name: &str) -> Result<(), String> {
-    let record = view.cluster.volume(Realm::DEFAULT, name);
+    let record = view.cluster.volume(name);
     match record.filter(|it| it.team.is_some() && !unrecorded_holders(view, it).is_empty()) {
         Some(_) => Err(format!(
             "a team has created volume {name}, and a node has another volume of that name: an admin must decide whose \

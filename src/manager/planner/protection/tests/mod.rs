@@ -48,7 +48,7 @@ fn world(failover: &str) -> World {
 }
 
 fn volume(world: &World) -> &Volume {
-    world.cluster.volume(Realm::DEFAULT, "data").unwrap()
+    world.cluster.volume("data").unwrap()
 }
 
 fn idle() -> Status {
@@ -293,7 +293,7 @@ fn only_volumes_with_the_same_schedule_share_a_backup() {
     };
     world.starts(reservation, serde_json::json!({}));
     for (name, expected) in [("b", "ab"), ("c", "cd"), ("data", "data")] {
-        let volume = world.cluster.volume(Realm::DEFAULT, name).unwrap();
+        let volume = world.cluster.volume(name).unwrap();
         let sources = world.view(|view| backups::sources(view, volume));
         assert_eq!(String::from_iter(sources.into_keys()), expected);
     }

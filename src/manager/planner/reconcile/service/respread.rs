@@ -173,7 +173,7 @@ fn can_move(context: &ServiceContext<'_>, task: &Task) -> bool {
     let is_last = context.tasks_in(task.slot).last().map(|seen| seen.task.id) == Some(task.id);
     let has_no_local_data = view.placement_of_task(task).is_some_and(|placement| {
         placement.volumes.iter().all(|name| {
-            let volume = view.cluster.volume(placement.realm, name);
+            let volume = view.cluster.volume(name);
             volume.is_some_and(|volume| matches!(volume.location, VolumeLocation::Shared { .. }))
         })
     });

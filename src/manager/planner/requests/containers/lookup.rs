@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::Realm;
 use flotilla_model::inventory::{Container, Found};
 use flotilla_state::Cluster;
 
@@ -70,7 +69,7 @@ pub fn is_id_of(container: &Container, reference: &str) -> bool {
 
 /// Returns true if the container has a placement and `name` belongs to a different placement.
 pub fn is_reserved_for_another(cluster: &Cluster, container: &Container, name: &str) -> bool {
-    let holder = cluster.placement_named(Realm::DEFAULT, name);
+    let holder = cluster.placement_named(name);
     let both = holder.zip(cluster.placement_of(container.id));
     both.is_some_and(|(holder, own)| holder.request != own.request)
 }

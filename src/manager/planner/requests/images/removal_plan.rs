@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Node, tag_name};
-use flotilla_model::{NodeId, Realm, TeamName};
+use flotilla_model::{NodeId, TeamName};
 use flotilla_state::{ImageRemoval, deferred};
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +107,7 @@ impl Removal {
     /// Rejects a name or ID prefix that matches different images, if one of them would be lost.
     fn check_no_image_lost(&self, view: &View<'_>) -> Result<(), ApiError> {
         let tag = self.targets.iter().find_map(|target| target.name.as_ref());
-        let pointed = tag.and_then(|tag| view.cluster.tag(Realm::DEFAULT, tag));
+        let pointed = tag.and_then(|tag| view.cluster.tag(tag));
         let recorded_ids: Vec<&str> = pointed.into_iter().flat_map(|tag| tag.ids()).collect();
         let known = || self.targets.iter().filter(|target| !target.id.is_empty());
         let copies: Vec<_> = known().map(Copy::of).collect();

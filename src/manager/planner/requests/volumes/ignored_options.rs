@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::Realm;
-
 use crate::view::{View, volumes};
 
 /// Returns a warning if a mount gives other options than its volume has. It omits the values, which may be passwords.
@@ -11,10 +9,7 @@ pub fn warning(view: &View<'_>, name: &str, given: &BTreeMap<String, String>) ->
     if given.is_empty() || given.values().any(|value| value.contains("{{")) {
         return None;
     }
-    let recorded = view
-        .cluster
-        .volume(Realm::DEFAULT, name)
-        .map(|it| it.spec.clone());
+    let recorded = view.cluster.volume(name).map(|it| it.spec.clone());
     let listed = || {
         volumes::volume_holders(view, name)
             .first()?

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::Node;
-use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
+use flotilla_model::{NodeId, Volume, VolumeKind, VolumeLocation};
 use flotilla_state::superseded;
 
 use crate::view::{View, volumes};
@@ -92,7 +92,7 @@ pub fn find(view: &View<'_>, reference: &str) -> Found {
 }
 
 fn with_name(view: &View<'_>, name: &str) -> Found {
-    let record = view.cluster.volume(Realm::DEFAULT, name).cloned();
+    let record = view.cluster.volume(name).cloned();
     let holders = || {
         let mut holders: Vec<_> = volumes::volume_holders(view, name)
             .into_iter()
@@ -150,7 +150,7 @@ fn with_down_nodes(
 
 /// Finds the volume that a node has under this name, or will have.
 fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
-    let record = view.cluster.volume(Realm::DEFAULT, name).cloned();
+    let record = view.cluster.volume(name).cloned();
     let is_there = |node: &&Arc<Node>| {
         let id = node.info.id;
         let by_record = record.as_ref().is_some_and(|record| {

@@ -6,7 +6,6 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::{
     ANONYMOUS_LABEL, VolumeCreate, check_local_name, check_local_options, unknown_driver,
 };
-use flotilla_model::Realm;
 use flotilla_model::inventory::Node;
 use flotilla_model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
 use flotilla_state::volume_holds;
@@ -130,8 +129,7 @@ fn spec_for_node(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<Volum
     let name = &spec.name;
     let found = find(view, name).nodes;
     // The request says which of the data of a held volume counts.
-    let is_choice =
-        node.volumes.has(name) && volume_holds::check(view.cluster, Realm::DEFAULT, name).is_err();
+    let is_choice = node.volumes.has(name) && volume_holds::check(view.cluster, name).is_err();
     let elsewhere = found
         .iter()
         .find(|other| other.info.id != node.info.id && !is_choice);

@@ -10,7 +10,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::files::Storage;
-use flotilla_model::{LOCAL_DRIVER, NodeId, Realm, Service, TeamName, Volume, VolumeSpec};
+use flotilla_model::{LOCAL_DRIVER, NodeId, Service, TeamName, Volume, VolumeSpec};
 use flotilla_state::{Cluster, protection};
 
 use super::lookup::is_unbound;
@@ -62,7 +62,7 @@ pub fn of_team(
 /// Returns true for a volume that never counts as unused: the data of a bind mount, a protected volume, or one of a
 /// service, which may have no task at the moment. For a team, only its own services count.
 pub fn is_kept(cluster: &Cluster, team: Option<&TeamName>, name: &str) -> bool {
-    let record = cluster.volume(Realm::DEFAULT, name);
+    let record = cluster.volume(name);
     Storage::of_volume(name).is_some()
         || record.is_some_and(|it| it.is_kept_in_prunes())
         || is_of_a_service(cluster, team, name)

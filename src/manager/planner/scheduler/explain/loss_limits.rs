@@ -4,7 +4,7 @@
 //! **Invariant**: a plan shows a move only if it would happen without an operator.
 
 use flotilla_model::admin_api::{Loss, Moved, Stranded};
-use flotilla_model::{ManagerId, NodeId, Realm};
+use flotilla_model::{ManagerId, NodeId};
 
 use crate::protection::{Statuses, failover};
 use crate::view::View;
@@ -25,7 +25,7 @@ pub fn limit_loss(
         let mut volumes = moved
             .volumes
             .iter()
-            .filter_map(|it| view.cluster.volume(Realm::DEFAULT, it));
+            .filter_map(|it| view.cluster.volume(it));
         volumes.find_map(|volume| failover::why_not_if_lost(view, statuses?, volume))
     };
     let obstacles: Vec<_> = loss.movable.iter().map(obstacle).collect();

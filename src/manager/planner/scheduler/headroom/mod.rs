@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::{
-    NodeId, Placement, Realm, RequestId, Resources, SurviveNodeLoss, TeamName, VolumeLocation,
+    NodeId, Placement, RequestId, Resources, SurviveNodeLoss, TeamName, VolumeLocation,
 };
 
 use super::{
@@ -238,7 +238,7 @@ fn load_added_by(view: &View<'_>, input: &CreateInput<'_>, node: NodeId) -> Adde
     let mut volumes = input.wanted.volumes.iter();
     let is_movable = !input.wanted.anonymous_volumes
         && volumes.all(|volume| {
-            let record = view.cluster.volume(Realm::DEFAULT, &volume.name);
+            let record = view.cluster.volume(&volume.name);
             record.is_some_and(|record| {
                 matches!(
                     record.location,

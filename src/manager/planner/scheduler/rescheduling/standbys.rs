@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::NodeId;
 use flotilla_model::admin_api::{Loss, Moved};
-use flotilla_model::{NodeId, Realm};
 use flotilla_state::protection::{self, standby_of};
 
 use super::{Departure, Group, NodeLossPlan, WithVolumes, Workload};
@@ -44,7 +44,7 @@ impl Workload {
         }
         if placement.belongs_to_task() {
             let is_bound = |name: &&String| {
-                let volume = view.cluster.volume(placement.realm, name);
+                let volume = view.cluster.volume(name);
                 !self.volumes.contains(*name)
                     && volume.is_some_and(|it| it.location.bound().is_some())
             };
@@ -94,7 +94,7 @@ impl Scheduler {
             let mut records = group
                 .volumes
                 .iter()
-                .filter_map(|it| view.cluster.volume(Realm::DEFAULT, it));
+                .filter_map(|it| view.cluster.volume(it));
             let is_automatic = records.all(|it| it.options().max_loss.is_some());
             let (node, volume) = (
                 view.node_names(group.current),

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::admin_api::Stranded;
-use flotilla_model::{NodeId, Owner, Placement, Realm, RequestId};
+use flotilla_model::{NodeId, Owner, Placement, RequestId};
 use flotilla_state::VOLUME_RECOVERY;
 
 use super::{Departure, Group, Held, NodeLossPlan, Workload};
@@ -92,7 +92,7 @@ impl Workload {
     /// Adjusts a task for a move. Its service replaces it, so only its named volumes count.
     pub(super) fn prepare_task_for_move(&mut self, view: &View<'_>, placement: &Placement) {
         let is_bound = |name: &&String| {
-            let volume = view.cluster.volume(placement.realm, name);
+            let volume = view.cluster.volume(name);
             volume.is_some_and(|it| it.location.bound().is_some())
         };
         self.volumes = placement.volumes.iter().filter(is_bound).cloned().collect();
@@ -260,7 +260,7 @@ fn check_tasks(view: &View<'_>, node: NodeId, volumes: &BTreeSet<String>) -> Res
 
 /// Excludes each other node that has a volume of this name.
 fn volume_conflict_pins(view: &View<'_>, name: &str) -> Vec<Pin> {
-    let here = view.cluster.volume(Realm::DEFAULT, name);
+    let here = view.cluster.volume(name);
     let here = here.and_then(|record| record.location.bound());
     let nodes = view
         .inventory

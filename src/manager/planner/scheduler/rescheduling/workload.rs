@@ -10,8 +10,8 @@ use flotilla_model::admin_api::Stranded;
 use flotilla_model::files::Storage;
 use flotilla_model::generic::GenericRequests;
 use flotilla_model::{
-    ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, Realm,
-    RequestId, RescheduleInfo, Resources, TeamName,
+    ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, RequestId,
+    RescheduleInfo, Resources, TeamName,
 };
 use flotilla_state::uploads;
 use flotilla_state::{MoveReason, protection, volume_moves};
@@ -393,7 +393,7 @@ fn local_dependencies(
             // It may be on its way to this node.
             None => view
                 .cluster
-                .placement_named(Realm::DEFAULT, reference)
+                .placement_named(reference)
                 .or_else(|| view.cluster.placement_by_past_id(reference)),
         };
         let why = match (placement.filter(|placement| placement.node == node), seen) {

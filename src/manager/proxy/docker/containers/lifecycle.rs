@@ -16,7 +16,7 @@ use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::{Caller, Realm, Resources};
+use flotilla_model::{Caller, Resources};
 use flotilla_planner::requests::containers::lookup::is_reserved_for_another;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -274,7 +274,7 @@ fn explain_volume_error(
         .into_iter()
         .flat_map(|placement| &placement.volumes);
     let bound = volumes.find(|name| {
-        let volume = cluster.volume(Realm::DEFAULT, name);
+        let volume = cluster.volume(name);
         volume.is_some_and(|volume| volume.location.bound() == Some(host.info.id))
     });
     match bound {

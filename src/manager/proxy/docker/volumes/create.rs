@@ -9,7 +9,7 @@ use api_compat::volumes::create::VolumeCreate;
 use api_compat::volumes::labels as volume_labels;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind};
-use flotilla_model::{Caller, NodeId, Realm, Volume, VolumeSpec};
+use flotilla_model::{Caller, NodeId, Volume, VolumeSpec};
 use flotilla_planner::requests::volumes::new_volume::{NewVolume, check_supported, new_volume};
 use flotilla_runtime::clock;
 use flotilla_state::{Refusal, deferred, protection, superseded};
@@ -139,7 +139,7 @@ async fn apply_labels(
     caller: &Caller,
 ) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
-    let volume = cluster.volume(Realm::DEFAULT, name);
+    let volume = cluster.volume(name);
     let Some(labels) = wanted
         .labels
         .as_ref()

@@ -11,7 +11,7 @@ use api_compat::json::view::{Malformed, View as Json};
 use api_compat::protocol::error::ApiError;
 use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
-use flotilla_model::{NodeId, Realm, TeamName, Volume, VolumeKind, VolumeLocation};
+use flotilla_model::{NodeId, TeamName, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::requests::volumes::prune_rules::is_kept;
 use flotilla_state::{Cluster, deferred, stray_volumes, superseded};
@@ -87,7 +87,7 @@ impl Listing<'_> {
     /// Returns true if the volume passes the node, project and usage filters. `engine_matches` is the engine's result.
     fn shows(&self, volume: &Listed<'_>, engine_matches: bool) -> bool {
         let node = &self.cached.nodes[volume.node].info;
-        let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
+        let record = self.cluster.volume(&volume.name);
         // A client that looks for a project's volumes wants those that replaced the superseded ones.
         let is_superseded = superseded::is_superseded_volume(self.cluster, node.id, &volume.name);
         if is_superseded && self.wanted.filters().contains("label") {
@@ -113,7 +113,7 @@ impl Listing<'_> {
 
     /// Returns the volume of a record that no node lists, if it passes the filters.
     fn recorded(&self, name: &str) -> Result<Option<Vec<u8>>, ApiError> {
-        let Some(record) = self.cluster.volume(Realm::DEFAULT, name) else {
+        let Some(record) = self.cluster.volume(name) else {
             return Ok(None);
         };
         let home = record.location.bound();
@@ -140,7 +140,7 @@ impl Listing<'_> {
     }
 
     fn is_in_use(&self, volume: &Volume) -> bool {
-        self.cluster.volume_users(volume.realm, &volume.spec.name) > 0
+        self.cluster.volume_users(&volume.spec.name) > 0
     }
 
     /// Returns the rows of the whole list. Strays and volumes with a deferred removal are left out.

@@ -13,7 +13,7 @@ pub(crate) fn unbound_volumes(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiErro
     let unbound_volumes = cluster.volumes().filter(|volume| is_unbound(volume));
     let shown = unbound_volumes.map(|volume| {
         let usage = Usage {
-            ref_count: cluster.volume_users(volume.realm, &volume.spec.name),
+            ref_count: cluster.volume_users(&volume.spec.name),
             size: 0,
         };
         rendered_with(volume, Some(usage))
