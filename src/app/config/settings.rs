@@ -18,8 +18,8 @@ use super::Error;
 pub struct Settings {
     /// Listen for Docker clients on this address (repeatable)
     ///
-    /// unix:///PATH, tcp://127.0.0.1:PORT for local clients, or tcp://0.0.0.0:2376 for clients with a certificate (see
-    /// `flotilla client-cert`). [default: unix:///run/flotilla.sock as root, else
+    /// Use unix:///PATH, tcp://127.0.0.1:PORT for local clients, or tcp://0.0.0.0:2376 for clients with a certificate
+    /// (see `flotilla client-cert`). [default: unix:///run/flotilla.sock as root, else
     /// unix://$XDG_RUNTIME_DIR/flotilla.sock]
     #[arg(long, value_name = "ADDRESS")]
     #[serde(deserialize_with = "many")]
@@ -57,14 +57,14 @@ pub struct Settings {
 
     /// Serve the dashboard only to the proxy with the client certificate in FILE
     ///
-    /// The proxy authenticates users and sets X-Forwarded-User and X-Flotilla-Role (look, operate or all).
+    /// The proxy authenticates users and sets X-Forwarded-User and X-Flotilla-Role (viewer, operator or admin).
     #[arg(long, value_name = "FILE")]
     pub dashboard_proxy: Option<String>,
 
     /// Join the cluster of the manager at this address
     ///
-    /// Run `flotilla manager token` on that manager for the full command. Ignored once this manager has joined. Adds
-    /// tcp://0.0.0.0:2376 to the default of --listen.
+    /// Run `flotilla manager token` on that manager to get the full command. This setting is ignored once the manager
+    /// has joined. It adds tcp://0.0.0.0:2376 to the default of --listen.
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
 
@@ -83,18 +83,19 @@ pub struct Settings {
 
     /// Add this Docker Engine to the cluster (repeatable)
     ///
-    /// unix:///PATH, tcp://HOST:PORT (unencrypted unless you use --engine-tls or append ?tls=DIR), or
-    /// ssh://USER@HOST:PORT/SOCKET. SSH requires only the host, and runs `docker system dial-stdio` there. NAME
-    /// overrides the engine's hostname as the node name. [default: unix:///var/run/docker.sock, if it responds and the
-    /// cluster has no nodes]
+    /// ADDRESS is unix:///PATH, tcp://HOST:PORT (unencrypted unless you use --engine-tls or append ?tls=DIR), or
+    /// ssh://USER@HOST:PORT/SOCKET. In an ssh address only HOST is required, and the manager runs `docker system
+    /// dial-stdio` on that host. NAME sets the node's name, which defaults to the engine's hostname.
+    /// [default: unix:///var/run/docker.sock, if it responds and the cluster has no nodes]
     #[arg(long, value_name = "[NAME=]ADDRESS")]
     #[serde(deserialize_with = "many")]
     pub engine: Vec<String>,
 
     /// Connect to tcp:// engines with the ca.pem, cert.pem and key.pem in DIR (repeatable)
     ///
-    /// For engines that run dockerd --tlsverify; DIR corresponds to DOCKER_CERT_PATH. The files can be renewed without
-    /// a restart. Without NAME, DIR applies to all tcp:// engines without their own files; NAME=none excludes one.
+    /// Use this for engines that run dockerd --tlsverify. DIR corresponds to DOCKER_CERT_PATH, and its files can be
+    /// renewed without a restart. Without NAME, DIR applies to all tcp:// engines that have no files of their own.
+    /// NAME=none excludes an engine.
     #[arg(long, value_name = "[NAME=]DIR")]
     #[serde(deserialize_with = "many")]
     pub engine_tls: Vec<String>,
@@ -129,16 +130,18 @@ pub struct Settings {
     #[serde(deserialize_with = "text_or_bool")]
     pub entry_point: Option<String>,
 
-    /// Bind the ingress to this address, such as 127.0.0.1 [default: all addresses]
+    /// Bind the manager's ingress to this address, such as 127.0.0.1 [default: all addresses]
     #[arg(long, value_name = "IP")]
     pub entry_point_address: Option<String>,
-    /// Nodes that open the ports of services: `all`, `off`, or constraints such as node.labels.edge==true [default: all]
+    /// Nodes that open the published ports of services: `all`, `off`, or constraints such as node.labels.edge==true
+    /// [default: all]
     ///
-    /// A cluster that was created before version 0.3.0, or with --entry-point off or --entry-point-address, starts with off.
+    /// The initial value is `off` if the cluster was created before version 0.3.0, with --entry-point off, or with
+    /// --entry-point-address.
     #[arg(long, value_name = "NODES")]
     #[serde(deserialize_with = "text")]
     pub node_ingress: Option<String>,
-    /// Port of the health URL on those nodes [default: 4795]
+    /// Port of the health URL on the nodes that run an ingress [default: 4795]
     #[arg(long, value_name = "PORT")]
     #[serde(deserialize_with = "text")]
     pub ingress_health_port: Option<String>,
@@ -146,11 +149,11 @@ pub struct Settings {
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text")]
     pub encryption: Option<String>,
-    /// Rights of the accounts on a manager's host that `flotilla user ls` does not list: `admin` or `refuse` [default: admin]
+    /// Access for accounts on a manager's host that are not in `flotilla user ls`: `admin` or `refuse` [default: admin]
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text")]
     pub unlisted_users: Option<String>,
-    /// Lifetime of the nodes' WireGuard keys [default: 24h]
+    /// Interval at which the nodes' WireGuard keys are rotated [default: 24h]
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub key_rotation: Option<String>,
@@ -178,16 +181,16 @@ pub struct Settings {
     #[arg(long, value_name = "DRIVER")]
     pub default_network_driver: Option<String>,
 
-    /// flotilla-switch binary for nodes of another architecture (repeatable)
+    /// Path of a flotilla-switch binary for nodes of another CPU architecture (repeatable)
     ///
     /// Overlay networks need it on those nodes. See docs/networking.md.
     #[arg(long, value_name = "FILE")]
     #[serde(deserialize_with = "many")]
     pub switch_image: Vec<String>,
-    /// Action when no node has a bind mount's source: `auto` uploads the client's files, `refuse` rejects the container,
-    /// `create` mounts an empty directory [default: auto]
+    /// Action when no node has a bind mount's source: `auto` uploads the client's files, `refuse` rejects the
+    /// container, `create` mounts an empty directory [default: auto]
     ///
-    /// A single-node cluster treats refuse as create, as Docker does. See docs/bind-mounts.md.
+    /// A single-node cluster treats `refuse` as `create`, as Docker does. See docs/bind-mounts.md.
     #[arg(long, value_name = "ACTION")]
     pub missing_bind: Option<String>,
     /// Maximum size of a file or directory that is uploaded for a bind mount [default: 1GiB]
@@ -204,14 +207,15 @@ pub struct Settings {
     pub service_hostconfig: Option<String>,
     /// Placement strategy: `spread`, `binpack` or `random` [default: spread]
     ///
-    /// spread picks the node with the most free CPU or memory, whichever is scarcer there; binpack picks the node with
-    /// the least free CPU and memory combined. A container's com.flotilla.strategy label overrides it.
+    /// `spread` rates each node by its free CPU or free memory, whichever is scarcer, and picks the node with the most.
+    /// `binpack` picks the node with the least free CPU and memory combined. A container's com.flotilla.strategy label
+    /// overrides this setting.
     #[arg(long, value_name = "MODE")]
     pub strategy: Option<String>,
 
     /// Maximum number of containers per node [default: no limit]
     ///
-    /// The node or engine label com.flotilla.slots overrides it.
+    /// The node or engine label com.flotilla.slots overrides this setting.
     #[arg(long, value_name = "COUNT")]
     #[serde(deserialize_with = "text")]
     pub slots: Option<String>,
@@ -252,66 +256,69 @@ pub struct Settings {
 
     /// Action for containers with a restart policy when their node is lost: `move` or `hold` [default: move]
     ///
-    /// `move` reschedules them; `hold` waits for the node. A container's com.flotilla.on-node-loss label overrides it.
-    /// Local volumes do not move, so containers that use them wait unless labelled `move`.
+    /// `move` reschedules the containers, and `hold` makes them wait for the node. A container's
+    /// com.flotilla.on-node-loss label overrides this setting. Local volumes do not move, so containers that use them
+    /// wait unless they are labelled `move`.
     #[arg(long, value_name = "MODE")]
     pub on_node_loss: Option<String>,
 
     /// Delay before rescheduling when an engine is down but its host responds [default: 30s]
     ///
-    /// Containers can outlive a hung or upgrading engine. Those that still accept connections on a published port stay
-    /// even after the delay.
+    /// Containers can keep running while their engine hangs or is upgraded. The delay is doubled for an engine that
+    /// hangs. Containers that still accept connections on a published port are not rescheduled, even after the delay.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub engine_grace: Option<String>,
 
     /// Delay before rescheduling when most nodes become unreachable at once [default: 10m]
     ///
-    /// The manager itself may be partitioned. `flotilla node confirm-lost NODE` skips the delay for one node.
+    /// In that case, the fault may be in the manager's own network. `flotilla node confirm-lost NODE` skips the delay
+    /// for one node.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub outage_grace: Option<String>,
 
-    /// How long a rescheduled container is kept, stopped, on its former node [default: 24h]
+    /// How long the stopped original of a rescheduled container is kept on its former node [default: 24h]
     ///
-    /// Its logs and files can be recovered until then. 0 removes it as soon as the node returns.
+    /// You can recover its logs and files during that time. With 0, it is removed as soon as the node returns.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub keep_replaced: Option<String>,
 
     /// Rebalance containers according to the placement strategy: `off` or `auto` [default: off]
     ///
-    /// `auto` moves a few at a time, like `flotilla rebalance`. With `off`, `docker info` warns when rebalancing would
-    /// help.
+    /// `auto` moves a few containers at a time, like `flotilla rebalance`. With `off`, `docker info` warns when
+    /// rebalancing would help.
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub rebalance: Option<String>,
 
     /// Interval between measurements of a node's disks, or `off` [default: 1m]
     ///
-    /// Each runs a container for a moment. Without them, --disk-limit, --image-gc and --log-max-size have no effect.
+    /// Each measurement briefly runs a container on the node. With `off`, --disk-limit, --image-gc and --log-max-size
+    /// have no effect.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text_or_bool")]
     pub disk_check_interval: Option<String>,
 
     /// Disk or inode usage at which a node takes no new work, or `off` [default: 90%]
     ///
-    /// A disk with 10 GiB of free space is not full.
+    /// The limit on space does not apply while the disk has 10 GiB free.
     #[arg(long, value_name = "PERCENT")]
     #[serde(deserialize_with = "text_or_bool")]
     pub disk_limit: Option<String>,
 
     /// Disk usage at which a node's unused images are removed, or `off` [default: 85%]
     ///
-    /// A cluster that was created before version 0.3.0 starts with off.
+    /// The initial value is `off` if the cluster was created before version 0.3.0.
     #[arg(long, value_name = "PERCENT")]
     #[serde(deserialize_with = "text_or_bool")]
     pub image_gc: Option<String>,
 
     /// Size of each of a new container's three log files, or `off` [default: 10MiB]
     ///
-    /// Applies to the json-file driver, unless the container or its engine sets max-size. A cluster that was created
-    /// before version 0.3.0 starts with off.
+    /// The limit applies to the json-file driver, unless the container or its engine sets max-size. The initial value
+    /// is `off` if the cluster was created before version 0.3.0.
     #[arg(long, value_name = "SIZE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub log_max_size: Option<String>,
@@ -326,16 +333,16 @@ pub struct Settings {
     #[serde(deserialize_with = "text_or_bool")]
     pub alert_webhook: Option<String>,
 
-    /// Format of those messages: `alertmanager`, `slack` or `auto` [default: auto]
+    /// Format of the messages to the alert webhook: `alertmanager`, `slack` or `auto` [default: auto]
     ///
-    /// `auto` means alertmanager for a URL with the path /api/v2/alerts.
+    /// `auto` selects `alertmanager` if the URL's path contains /api/v2/alerts, and `slack` otherwise.
     #[arg(long, value_name = "FORMAT")]
     #[serde(deserialize_with = "text_or_bool")]
     pub alert_format: Option<String>,
 
-    /// Interval between heartbeats to the webhook, or `off` [default: 24h]
+    /// Interval between heartbeats to the alert webhook, or `off` [default: 24h]
     ///
-    /// Alertmanager gets one at least every minute.
+    /// In Alertmanager's format, a heartbeat is sent at least once a minute.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text_or_bool")]
     pub alert_heartbeat: Option<String>,
@@ -344,7 +351,7 @@ pub struct Settings {
     #[arg(long, value_name = "NAME")]
     pub cluster_name: Option<String>,
 
-    /// Log level (error, warn, info, debug, trace), or a filter such as `info,flotilla::engine=debug` [default: info]
+    /// Log level (error, warn, info, debug, trace), or a filter such as `info,flotilla_engine=debug` [default: info]
     #[arg(long, value_name = "LEVEL")]
     pub log: Option<String>,
 
@@ -357,7 +364,9 @@ pub struct Settings {
     #[serde(deserialize_with = "text")]
     pub drain: Option<String>,
 
-    /// Time without a response after which a node is considered lost [default: 3s]
+    /// Time without a response after which a node is marked down [default: 3s]
+    ///
+    /// The minimum is 2s.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub node_timeout: Option<String>,
