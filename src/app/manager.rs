@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use flotilla_assembly::{Assembly, Parts};
 use flotilla_control::{Manager, ReplicatedTlsFiles, StateSource};
-use flotilla_engine::Fleet;
-use flotilla_ingress::{IngressServer, Scope};
+use flotilla_ingress::Scope;
 use flotilla_model::Endpoint;
 use flotilla_model::admin_api::Build;
 use flotilla_model::encryption::Seal;
@@ -16,8 +16,7 @@ use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view;
-use flotilla_proxy::{AuditLog, Listener, Proxy, Team};
-use flotilla_runtime::spawn::Tasks;
+use flotilla_proxy::{AuditLog, Listener, Team};
 use flotilla_transport::Transports;
 use flotilla_transport::certificates::{
     BrowserServer, HostNames, Server, ServerError, TlsFiles, advertised,
@@ -98,12 +97,10 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
     let stored_name = data.store.view().settings().map(|it| it.name.clone());
     let cluster_name = config.cluster_name.clone().or(stored_name);
     let cluster_name = cluster_name.unwrap_or_else(|| "flotilla".to_owned());
-    let tasks = Tasks::new();
     let transports = Transports::with_shared(Arc::new(ReplicatedTlsFiles {
         store: data.store.clone(),
         seal: Arc::clone(&data.seal),
     }));
-    let fleet = Fleet::new(Arc::new(transports), tasks.clone());
     let mut switch_images = config
         .read_switch_images()
         .map_err(|error| Error::Setting(error.to_string()))?;
@@ -125,85 +122,76 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         seal: Arc::clone(&data.seal),
         managers: Arc::clone(&managers) as _,
     };
-    let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
+    let assembly = Assembly::open(Parts {
+        settings,
+        log,
+        dials: Arc::new(transports),
+        ingress: flotilla_ingress::Settings {
+            scope: config.entry_point,
+            address: config.entry_point_address,
+        },
+        state_source: Some(state_source(&managers)),
+    })
+    .await?;
+    let Assembly {
+        manager,
+        ingress,
+        tasks,
+    } = &assembly;
+    let fleet = manager.core.fleet();
     manager.start_monitoring();
     let ports = tcp_ports(&listeners, dashboard_listener.as_ref().map(|it| &it.0));
-    let recorder = Arc::clone(&manager);
+    let recorder = Arc::clone(manager);
     tasks.spawn_until_stopped(tracing::info_span!("listeners"), async move {
         recorder.nodes.keep_listeners_recorded(ports).await;
     });
-    manager.protector.set_state_source(state_source(&managers));
-    apply_config(&config, &manager).await?;
-    enable_services(&config, &manager).await;
-    let ingress = IngressServer::new(
-        config.entry_point,
-        config.entry_point_address,
-        Arc::clone(&manager),
-        Arc::clone(&fleet),
-        tasks.clone(),
-    );
+    apply_config(&config, manager).await?;
+    enable_services(&config, manager).await;
     tasks.spawn(
         tracing::info_span!("ingress"),
-        Arc::clone(&ingress).run(tasks.stopping()),
+        Arc::clone(ingress).run(tasks.stopping()),
     );
     tasks.spawn_until_stopped(
         tracing::info_span!("taken ports"),
-        Arc::clone(&ingress).poll_peer_ports(),
+        Arc::clone(ingress).poll_peer_ports(),
     );
     let socket = config.listen.iter().find_map(|listen| match listen {
         Listen::Unix(path) => Some(path.clone()),
         Listen::Tcp(_) | Listen::Tls(_) => None,
     });
-    let tls = tls(&config, &manager).await?;
+    let tls = tls(&config, manager).await?;
     let team = match &dashboard_listener {
-        Some((dashboard, _)) => Some(team(dashboard, &config.tls_names, &manager, data.seal)?),
+        Some((dashboard, _)) => Some(team(dashboard, &config.tls_names, manager, data.seal)?),
         None => None,
     };
     let alerter = Alerter::start(
-        Arc::clone(&manager),
-        Arc::clone(&fleet),
+        Arc::clone(manager),
+        Arc::clone(fleet),
         Some(Arc::clone(&managers)),
         Arc::new(HttpSender),
-        &tasks,
+        tasks,
     );
     let graphs = Graphs::start(
-        Arc::clone(&manager),
-        Arc::clone(&fleet),
+        Arc::clone(manager),
+        Arc::clone(fleet),
         graphs_directory,
-        &tasks,
+        tasks,
     );
-    let proxy = Arc::new(Proxy::new(
-        Arc::clone(&manager),
-        fleet,
-        ingress,
-        flotilla_proxy::Settings {
-            max_body: config.max_body,
-            cluster_name,
-            advertise: config.api_advertise,
-            pull_to: config.pull_to,
-            tls,
-            tls_address,
-            team: team.clone(),
-            managers: Some(Arc::clone(&managers)),
-            socket: socket.clone(),
-            services_always_on: config.services,
-            audit: Some(Arc::clone(&audit)),
-            alerter: Some(alerter),
-            graphs: Some(graphs),
-        },
-    ));
-    tasks.spawn_until_stopped(
-        tracing::info_span!("audit"),
-        flotilla_proxy::keep_audit_log(Arc::clone(&proxy)),
-    );
-    tasks.spawn_until_stopped(
-        tracing::info_span!("certificates"),
-        flotilla_proxy::close_revoked_connections(Arc::clone(&proxy)),
-    );
-    tasks.spawn_until_stopped(
-        tracing::info_span!("service events"),
-        flotilla_proxy::publish_swarm_events(Arc::clone(&proxy)),
-    );
+    let proxy = assembly.start_api(flotilla_proxy::Settings {
+        max_body: config.max_body,
+        cluster_name,
+        advertise: config.api_advertise,
+        pull_to: config.pull_to,
+        tls,
+        tls_address,
+        team: team.clone(),
+        managers: Some(Arc::clone(&managers)),
+        socket: socket.clone(),
+        services_always_on: config.services,
+        audit: Some(Arc::clone(&audit)),
+        alerter: Some(alerter),
+        graphs: Some(graphs),
+    });
     if let Some((team, (dashboard, listener))) = team.zip(dashboard_listener) {
         tracing::info!(address = %dashboard.address, "serving the dashboard");
         tasks.spawn_until_stopped(
@@ -221,10 +209,6 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
     tasks.spawn(
         tracing::info_span!("local node"),
         flotilla_proxy::serve_local_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
-    );
-    tasks.spawn_until_stopped(
-        tracing::info_span!("scoped sockets"),
-        flotilla_proxy::serve_scoped_sockets(Arc::clone(&proxy), tasks.stopping()),
     );
     if let Some(socket) = socket {
         tasks.spawn_until_stopped(

@@ -20,6 +20,7 @@ use jiff::Timestamp;
 use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
+use crate::Classifier;
 use crate::RequestMetrics;
 use crate::attach_stream::IdleStreams;
 use crate::client::Client;
@@ -96,6 +97,15 @@ pub struct Fleet {
 impl Fleet {
     /// Creates a fleet without engines. `dials` chooses their transports.
     pub fn new(dials: Arc<dyn DialFactory>, tasks: Tasks) -> Arc<Self> {
+        Self::with_classifier(dials, None, tasks)
+    }
+
+    /// Like [`Self::new`]. Without a classifier, each container is listed as its labels say.
+    pub fn with_classifier(
+        dials: Arc<dyn DialFactory>,
+        classifier: Option<Classifier>,
+        tasks: Tasks,
+    ) -> Arc<Self> {
         let runtime_lag = Arc::default();
         Arc::new(Self {
             hosts: ArcSwap::default(),
@@ -103,7 +113,7 @@ impl Fleet {
             unlisted: parking_lot::Mutex::default(),
             size: watch::Sender::new(0),
             joining: Mutex::default(),
-            inventory: Arc::default(),
+            inventory: Arc::new(SharedInventory::new(classifier)),
             ring: Arc::new(EventLog::new()),
             shared_reads: Arc::default(),
             metrics: RequestMetrics::default(),

@@ -58,6 +58,6 @@ pub use oom_kills::OomKills;
 pub use operations::{Removal, StartOutcome, is_removal_in_progress};
 pub use reads::stop_timeout_of_create;
 pub use runtime_lag::RuntimeLag;
-pub use shared_inventory::SharedInventory;
+pub use shared_inventory::{Classifier, SharedInventory};
 pub use shared_reads::{Following, SharedReads};
 pub use usage::{Reading, Used};

@@ -7,8 +7,8 @@
 //! a waiting writer.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use flotilla_model::inventory::{
@@ -32,15 +32,18 @@ pub struct SharedInventory {
     is_outage_stale: AtomicBool,
     publishers: Publishers,
     changes: Arc<Changes>,
-    register: OnceLock<Classifier>,
+    classifier: Option<Classifier>,
 }
 
-/// Classifies a container against the committed state.
-struct Classifier(Box<dyn Fn(&Container) -> Classification + Send + Sync>);
+/// Decides how a container with the cluster's labels is listed. That depends on the committed state, which this crate
+/// does not know.
+pub struct Classifier(pub Box<Classify>);
+
+type Classify = dyn Fn(&Inventory, &Container) -> Classification + Send + Sync;
 
 impl std::fmt::Debug for Classifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Register")
+        f.write_str("Classifier")
     }
 }
 
@@ -77,6 +80,13 @@ impl Publishers {
 }
 
 impl SharedInventory {
+    pub(crate) fn new(classifier: Option<Classifier>) -> Self {
+        Self {
+            classifier,
+            ..Self::default()
+        }
+    }
+
     /// Locks the inventory for one decision.
     pub fn read(&self) -> RwLockReadGuard<'_, Inventory> {
         self.inventory.read_recursive()
@@ -100,24 +110,18 @@ impl SharedInventory {
         }
     }
 
-    /// Sets the classifier that decides how containers with cluster labels are listed. Must be called at most once.
-    pub fn register(
-        &self,
-        register: impl Fn(&Container) -> Classification + Send + Sync + 'static,
-    ) {
-        let result = self.register.set(Classifier(Box::new(register)));
-        debug_assert!(result.is_ok(), "the classifier is already set");
-    }
-
     /// Returns the container as it should be listed, or `None` if it is hidden.
     fn classify(&self, container: Container) -> Option<Container> {
         if container.is_helper() {
             return None;
         }
-        let register = self.register.get().filter(|_| container.request.is_some());
-        match register.map_or(Classification::AsLabelled, |register| {
-            register.0(&container)
-        }) {
+        let classification = match &self.classifier {
+            Some(classifier) if container.request.is_some() => {
+                classifier.0(&self.read(), &container)
+            }
+            _ => Classification::AsLabelled,
+        };
+        match classification {
             Classification::AsLabelled => Some(container),
             Classification::Removed => None,
             // The container was parsed before, so this cannot fail.

@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use flotilla_balancer::Environment;
 use flotilla_balancer::protocol::{Backend, CertificateName};
-use flotilla_control::Manager;
-use flotilla_engine::{Fleet, Host};
+use flotilla_control::Core;
+use flotilla_engine::Host;
 use flotilla_planner::{acme, routing};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use crate::node_address;
+use crate::wake_queue::WakeQueue;
 
 #[derive(Debug)]
 pub(super) struct ManagerEnvironment {
-    pub(super) manager: Arc<Manager>,
-    pub(super) fleet: Arc<Fleet>,
+    pub(super) core: Arc<Core>,
+    pub(super) wake_queue: Arc<WakeQueue>,
 }
 
 /// A host that is up while its engine responds.
@@ -25,13 +26,13 @@ struct EngineHost(Arc<Host>);
 impl Environment for ManagerEnvironment {
     fn host(&self, backend: &Backend) -> Option<Arc<dyn flotilla_balancer::Host>> {
         Some(Arc::new(EngineHost(
-            self.fleet.host(&backend.node.parse().ok()?)?,
+            self.core.fleet().host(&backend.node.parse().ok()?)?,
         )))
     }
 
     fn certificate_version(&self, name: &CertificateName) -> Option<String> {
         Some(
-            routing::certificate(&self.manager.cluster(), name)?
+            routing::certificate(&self.core.cluster(), name)?
                 .data
                 .to_string(),
         )
@@ -39,29 +40,29 @@ impl Environment for ManagerEnvironment {
 
     fn certificate<'a>(&'a self, name: &'a CertificateName) -> BoxFuture<'a, Option<Vec<u8>>> {
         Box::pin(async move {
-            let secret = routing::certificate(&self.manager.cluster(), name)?;
-            let data = self.manager.services.file_data(&secret).await;
+            let secret = routing::certificate(&self.core.cluster(), name)?;
+            let data = self.core.file_data(&secret).await;
             data.inspect_err(|error| tracing::warn!(%error, "cannot read a certificate"))
                 .ok()
         })
     }
 
     fn acme_thumbprint(&self, directory: &str) -> Option<String> {
-        acme::thumbprint(&self.manager.cluster(), directory)
+        acme::thumbprint(&self.core.cluster(), directory)
     }
 
     fn wake(&self, service: &str) {
         if let Ok(service) = service.parse() {
-            self.manager.autoscaler.wake(service);
+            self.wake_queue.add(service);
         }
     }
 
     fn connected(&self) -> Box<dyn Send> {
-        Box::new(self.manager.metrics.connected())
+        Box::new(self.core.metrics().connected())
     }
 
     fn not_connected(&self) {
-        self.manager.metrics.not_connected();
+        self.core.metrics().not_connected();
     }
 }
 

@@ -12,13 +12,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_control::ForeignPorts;
 use flotilla_model::{ManagerId, Protocol};
 use flotilla_transport::full;
 use futures_util::future::BoxFuture;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
-use crate::{IngressServer, Scope, is_in_use, lock};
+use crate::{IngressServer, Scope, Settings, is_in_use, lock};
 
 /// The route on which a manager reports its occupied ports.
 pub const TAKEN_PORTS_PATH: &str = "/flotilla/v1/managers/taken-ports";
@@ -32,13 +33,37 @@ const MAX_RESPONSE_BYTES: usize = 2 << 20;
 /// Ports, each with its protocol.
 type Ports = BTreeSet<(Protocol, u16)>;
 
-/// The ports that each peer last reported.
-pub(super) type PeerPorts = Arc<Mutex<BTreeMap<ManagerId, Ports>>>;
+/// The ports that other programs use on this machine and on those of the other managers.
+#[derive(Debug)]
+pub struct HostPorts {
+    settings: Settings,
+    /// The ports that each peer last reported.
+    of_peers: Mutex<BTreeMap<ManagerId, Ports>>,
+}
+
+impl HostPorts {
+    /// Creates the set. It knows the peers' ports once [`IngressServer::poll_peer_ports`] runs.
+    pub fn new(settings: Settings) -> Arc<Self> {
+        Arc::new(Self {
+            settings,
+            of_peers: Mutex::default(),
+        })
+    }
+}
+
+impl ForeignPorts for HostPorts {
+    fn contains(&self, protocol: Protocol, number: u16) -> bool {
+        let Settings { scope, address } = self.settings;
+        let has_port = |ports: &Ports| ports.contains(&(protocol, number));
+        (scope == Scope::All && is_in_use(address, protocol, number))
+            || lock(&self.of_peers).values().any(has_port)
+    }
+}
 
 impl IngressServer {
     /// Returns the ports that other programs occupy on this machine.
     pub fn occupied_ports(&self) -> Ports {
-        if self.scope != Scope::All {
+        if self.settings.scope != Scope::All {
             return Ports::new();
         }
         let cluster = self.manager.cluster();
@@ -47,7 +72,8 @@ impl IngressServer {
             nodes.next().is_some()
         };
         let is_foreign = |(protocol, number): &(Protocol, u16)| {
-            !is_published(*protocol, *number) && is_in_use(self.address, *protocol, *number)
+            !is_published(*protocol, *number)
+                && is_in_use(self.settings.address, *protocol, *number)
         };
         in_use().filter(is_foreign).collect()
     }
@@ -60,7 +86,7 @@ impl IngressServer {
                 let requests = others.iter().map(|other| self.fetch_peer_ports(*other));
                 let responses = futures_util::future::join_all(requests).await;
                 {
-                    let mut taken = lock(&self.peer_ports);
+                    let mut taken = lock(&self.host_ports.of_peers);
                     taken.retain(|manager, _| others.contains(manager));
                     // Keep the last result of an unreachable peer: its ports will still be occupied when it returns.
                     taken.extend(responses.into_iter().flatten());

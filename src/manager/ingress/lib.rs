@@ -5,6 +5,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
+//! | `listeners`, `wake_queue` | the open ports, and how the control plane and the balancer reach each other |
 //! | `port_table` | port ownership and backends; pure |
 //! | `routes`, `environment` | configuring and serving [`flotilla_balancer`] |
 //! | `warnings` | messages about conflicting or closed ports |
@@ -18,11 +19,13 @@
 mod acme;
 mod environment;
 mod host_ports;
+mod listeners;
 mod local_addresses;
 mod local_agent;
 mod local_node;
 mod port_table;
 mod routes;
+mod wake_queue;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,13 +34,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flotilla_balancer::protocol::{PortId, ShortId};
-use flotilla_balancer::relay::Relay;
-use flotilla_balancer::{Balancer, bind};
+use flotilla_balancer::bind;
+use flotilla_balancer::protocol::PortId;
 use flotilla_control::{Created, Manager};
 use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
-use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, PublishedPort, Service};
+use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, Service};
 use flotilla_planner::routing::{self, port_id};
 use flotilla_planner::view::services::nodes_needing_port;
 use flotilla_runtime::clock;
@@ -51,13 +53,12 @@ use self::warnings::{
     closed_by_networks, container_conflict, container_port_closed, explain_bind_error,
     service_conflict, service_port_closed,
 };
-use crate::environment::ManagerEnvironment;
-use crate::host_ports::PeerPorts;
 use crate::port_table::{IngressPort, PortTable, Publication};
 
 pub use self::acme::{certificate_failures, certificate_validity};
 pub use self::local_node::Unresolved;
-pub use crate::host_ports::TAKEN_PORTS_PATH;
+pub use crate::host_ports::{HostPorts, TAKEN_PORTS_PATH};
+pub use crate::listeners::Listeners;
 
 /// How long to wait at startup until all reachable nodes are synced. Port ownership is unknown before that.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -78,103 +79,62 @@ pub enum Scope {
     All,
 }
 
+/// Where the managers listen.
+#[derive(Debug, Clone, Copy)]
+pub struct Settings {
+    /// The ports.
+    pub scope: Scope,
+    /// The only address to listen on, if one is set.
+    pub address: Option<IpAddr>,
+}
+
 /// The ingress of this manager.
 #[derive(Debug)]
 pub struct IngressServer {
-    scope: Scope,
-    /// The only address to listen on, if one is set.
-    address: Option<IpAddr>,
+    settings: Settings,
+    listeners: Arc<Listeners>,
+    host_ports: Arc<HostPorts>,
     manager: Arc<Manager>,
     fleet: Arc<Fleet>,
     tasks: Tasks,
     port_table: Mutex<PortTable>,
-    balancer: Balancer,
-    /// Held while a port is opened, routed or closed.
-    changing: tokio::sync::Mutex<()>,
     /// The ports on which the manager cannot listen, each with the reason.
     blocked: Mutex<BTreeMap<IngressPort, String>>,
-    /// Caches whether each node is this machine.
-    local_nodes: Mutex<BTreeMap<NodeId, bool>>,
-    peer_ports: PeerPorts,
     /// The part of [`SharedInventory::published_revision`](flotilla_engine::SharedInventory::published_revision) that has been
     /// applied.
     reconciled: watch::Sender<u64>,
 }
 
 impl IngressServer {
-    /// Creates the ingress. Once [`run`](Self::run) starts, it listens on `address`, or on all addresses.
+    /// Creates the ingress. It opens no port until [`run`](Self::run) starts.
     pub fn new(
-        scope: Scope,
-        address: Option<IpAddr>,
+        listeners: Arc<Listeners>,
+        host_ports: Arc<HostPorts>,
         manager: Arc<Manager>,
-        fleet: Arc<Fleet>,
         tasks: Tasks,
     ) -> Arc<Self> {
-        let peer_ports = PeerPorts::default();
-        let others = Arc::clone(&peer_ports);
-        manager.core.avoid_ports(move |protocol, number| {
-            let is_used_on_peer = || {
-                let others = lock(&others);
-                others
-                    .values()
-                    .any(|ports| ports.contains(&(protocol, number)))
-            };
-            (scope == Scope::All && is_in_use(address, protocol, number)) || is_used_on_peer()
-        });
-        let environment = ManagerEnvironment {
-            manager: Arc::clone(&manager),
-            fleet: Arc::clone(&fleet),
-        };
-        let relay = Relay::new(&manager.agents.relay_seed()).expect("any 32 bytes are a seed");
-        let entry = Arc::new(Self {
-            balancer: Balancer::new(Arc::new(environment), Arc::new(relay)),
-            scope,
-            address,
+        Arc::new(Self {
+            settings: listeners.settings,
+            listeners,
+            host_ports,
+            fleet: Arc::clone(manager.core.fleet()),
             manager,
-            fleet,
             tasks,
             port_table: Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
             blocked: Mutex::default(),
-            local_nodes: Mutex::default(),
-            peer_ports,
             reconciled: watch::Sender::new(0),
-        });
-        let of = Arc::downgrade(&entry);
-        entry.manager.autoscaler.set_traffic_source(move || {
-            of.upgrade()
-                .map(|entry| entry.traffic())
-                .unwrap_or_default()
-        });
-        let of = Arc::downgrade(&entry);
-        entry
-            .manager
-            .services
-            .set_connection_check(move |container| {
-                of.upgrade().is_some_and(|entry| {
-                    entry.balancer.is_in_use(ShortId::of(container.as_bytes()))
-                })
-            });
-        let of = Arc::downgrade(&entry);
-        entry.manager.containers.set_port_releaser(move |needed| {
-            let of = of.clone();
-            Box::pin(async move {
-                let entry = of.upgrade();
-                let host = entry
-                    .as_ref()
-                    .and_then(|entry| entry.fleet.host(&needed.node));
-                if let Some((entry, host)) = entry.zip(host) {
-                    entry.release_ports(&host.info, &needed.ports).await;
-                }
-            })
-        });
-        entry
+        })
+    }
+
+    /// Returns the node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
+    pub fn find_local_node(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
+        Box::pin(self.listeners.find_local_node())
     }
 
     /// Listens on the ports that containers publish, until the manager stops.
     pub fn run(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            if self.scope == Scope::Off {
+            if self.settings.scope == Scope::Off {
                 return stopping.wait().await;
             }
             let _ = tokio::time::timeout(SYNC_TIMEOUT, self.fleet.until_listed()).await;
@@ -197,9 +157,11 @@ impl IngressServer {
                 }
                 if (nodes.iter()).any(|it| now.expects_shutdown(*it) != seen.expects_shutdown(*it))
                 {
-                    ports.extend(self.balancer.ports().into_iter().map(|id| IngressPort {
-                        protocol: flotilla_planner::routing::protocol_of(id),
-                        number: id.number,
+                    ports.extend(self.listeners.balancer.ports().into_iter().map(|id| {
+                        IngressPort {
+                            protocol: flotilla_planner::routing::protocol_of(id),
+                            number: id.number,
+                        }
                     }));
                 }
                 seen = now;
@@ -220,10 +182,10 @@ impl IngressServer {
                     changed = commits.changed() => if changed.is_err() { break },
                 }
             }
-            let _changing = self.changing.lock().await;
+            let _changing = self.listeners.changing.lock().await;
             lock(&self.blocked).clear();
-            for port in self.balancer.ports() {
-                self.balancer.close(port).await;
+            for port in self.listeners.balancer.ports() {
+                self.listeners.balancer.close(port).await;
             }
             self.reconciled.send_replace(u64::MAX);
         })
@@ -233,7 +195,10 @@ impl IngressServer {
     async fn maintenance(self: Arc<Self>) {
         either(
             either(self.sweep(), self.offer_ports()),
-            acme::manage_certificates(&self.manager),
+            either(
+                acme::manage_certificates(&self.manager),
+                self.wake_services(),
+            ),
         )
         .await;
     }
@@ -260,29 +225,6 @@ impl IngressServer {
         let blocked: Vec<_> = lock(&self.blocked).keys().copied().collect();
         for port in blocked {
             self.reconcile_port(port).await;
-        }
-    }
-
-    /// Stops listening on ports that a container of this machine's engine is about to use.
-    async fn release_ports(&self, host: &NodeInfo, ports: &[PortClaim]) {
-        if self.scope == Scope::Off || !self.is_local(host).await {
-            return;
-        }
-        let cluster = self.manager.cluster();
-        // A service keeps its port: the container was refused, or the engine refuses it.
-        let is_free = |claim: &&PortClaim| {
-            let PublishedPort {
-                protocol, number, ..
-            } = claim.port;
-            cluster.service_at(protocol, number).is_none()
-        };
-        let _changing = self.changing.lock().await;
-        let free = ports
-            .iter()
-            .filter(is_free)
-            .filter_map(|it| port_id(it.port.protocol, it.port.number));
-        for port in free.collect::<Vec<_>>() {
-            self.balancer.close(port).await;
         }
     }
 
@@ -347,7 +289,10 @@ impl IngressServer {
         let Some(host) = self.fleet.named(node.as_str()) else {
             return Ok(());
         };
-        if self.scope != Scope::All || !is_proxied || self.is_local(&host.info).await {
+        if self.settings.scope != Scope::All
+            || !is_proxied
+            || self.listeners.is_local(&host.info).await
+        {
             return Ok(());
         }
         self.check_can_open(port, None).await
@@ -360,8 +305,9 @@ impl IngressServer {
         wanted: Option<IpAddr>,
     ) -> Result<(), String> {
         let address = self.address_for(wanted)?;
-        let _changing = self.changing.lock().await;
-        let Some(id) = port_id(port.protocol, port.number).filter(|id| !self.balancer.is_open(*id))
+        let _changing = self.listeners.changing.lock().await;
+        let Some(id) =
+            port_id(port.protocol, port.number).filter(|id| !self.listeners.balancer.is_open(*id))
         else {
             return Ok(());
         };
@@ -389,7 +335,7 @@ impl IngressServer {
         let ids = self.fleet.inventory.take_published();
         let publication = |id| {
             let container = self.fleet.inventory.get(&id)?;
-            let is_served = self.scope == Scope::All || container.is_task();
+            let is_served = self.settings.scope == Scope::All || container.is_task();
             Publication::of(&container).filter(|_| is_served)
         };
         let changes = ids.into_iter().map(|id| (id, publication(id)));
@@ -402,17 +348,18 @@ impl IngressServer {
         let Some(id) = port_id(port.protocol, port.number) else {
             return;
         };
-        let _changing = self.changing.lock().await;
+        let _changing = self.listeners.changing.lock().await;
         match self.route(port, id).await {
             Ok(Some(address)) => return self.open(port, id, address),
             Ok(None) => drop(lock(&self.blocked).remove(&port)),
             Err(why) => self.note_blocked(port, &why),
         }
-        self.balancer.close(id).await;
+        self.listeners.balancer.close(id).await;
     }
 
     fn open(&self, port: IngressPort, id: PortId, address: Option<IpAddr>) {
         match self
+            .listeners
             .balancer
             .open(id, None)
             .map_err(|error| self.explain(port, address, &error))
@@ -443,7 +390,7 @@ impl IngressServer {
         for node in publishers {
             let host = self.fleet.host(&node);
             if let Some(host) = host
-                && self.is_local(&host.info).await
+                && self.listeners.is_local(&host.info).await
             {
                 return Err(format!(
                     "a container of node {}, which is this machine, publishes it",
@@ -456,7 +403,7 @@ impl IngressServer {
 
     /// Returns true if the managers listen on the ports of services.
     pub fn is_open(&self) -> bool {
-        self.scope != Scope::Off
+        self.settings.scope != Scope::Off
     }
 }
 

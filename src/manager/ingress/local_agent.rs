@@ -49,19 +49,21 @@ impl IngressServer {
             let Some(node) = self.local_agent() else {
                 continue;
             };
-            for id in self.balancer.ports() {
+            for id in self.listeners.balancer.ports() {
                 let port = IngressPort {
                     protocol: protocol_of(id),
                     number: id.number,
                 };
-                let _changing = self.changing.lock().await;
+                let _changing = self.listeners.changing.lock().await;
                 let is_of_service = self
                     .manager
                     .cluster()
                     .service_at(port.protocol, port.number)
                     .is_some()
                     && !lock(&self.port_table).is_owned_by_containers(port);
-                let Some(Ok(socket)) = is_of_service.then(|| self.balancer.socket(id)).flatten()
+                let Some(Ok(socket)) = is_of_service
+                    .then(|| self.listeners.balancer.socket(id))
+                    .flatten()
                 else {
                     continue;
                 };
@@ -75,7 +77,7 @@ impl IngressServer {
                 .await
                 {
                     Ok(Ok(true)) => {
-                        self.balancer.release(id).await;
+                        self.listeners.balancer.release(id).await;
                         // The retries reopen the port if the agent goes away.
                         lock(&self.blocked).entry(port).or_default();
                     }

@@ -5,29 +5,25 @@
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{Endpoint, NodeId};
 use flotilla_planner::scheduler::ENGINE_SOCKETS;
-use futures_util::future::BoxFuture;
 
 use crate::local_addresses::resolves_locally;
-use crate::{IngressServer, lock, node_address};
+use crate::{Listeners, lock, node_address};
 
 /// The local node is unknown, because a node's name does not resolve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unresolved;
 
-impl IngressServer {
-    /// Returns the node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
-    pub fn find_local_node(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
-        Box::pin(async move {
-            let mut found = Ok(None);
-            for host in self.fleet.by_name() {
-                match self.check_local(&host.info).await {
-                    Ok(true) => return Ok(Some(host.info.id)),
-                    Ok(false) => {}
-                    Err(Unresolved) => found = Err(Unresolved),
-                }
+impl Listeners {
+    pub(super) async fn find_local_node(&self) -> Result<Option<NodeId>, Unresolved> {
+        let mut found = Ok(None);
+        for host in self.core.fleet().by_name() {
+            match self.check_local(&host.info).await {
+                Ok(true) => return Ok(Some(host.info.id)),
+                Ok(false) => {}
+                Err(Unresolved) => found = Err(Unresolved),
             }
-            found
-        })
+        }
+        found
     }
 
     /// Returns true if a node is known to be this machine.
@@ -57,17 +53,17 @@ impl IngressServer {
     /// Returns true if the node's engine also responds at this machine's usual socket. Behind 1:1 NAT, as in most clouds, no
     /// interface has the node's address. `None` if one of the engines has not responded.
     async fn is_own_engine(&self, node: &NodeInfo) -> Option<bool> {
-        let host = self.fleet.host(&node.id)?;
+        let host = self.core.fleet().host(&node.id)?;
         let facts = host.facts();
         if facts.hostname.is_empty() {
             return None;
         }
         // Clones of one machine may share an engine ID, and unrelated machines a host name.
-        if !self.fleet.has_own_hostname(&facts) {
+        if !self.core.fleet().has_own_hostname(&facts) {
             return Some(false);
         }
         let socket = Endpoint::Unix(ENGINE_SOCKETS[0].into());
-        let own = self.fleet.contact(&socket, &node.name).await.ok()?;
+        let own = self.core.fleet().contact(&socket, &node.name).await.ok()?;
         Some(own.engine_id == facts.engine_id)
     }
 }

@@ -3,13 +3,12 @@
 //! **Invariant**: a container is marked before the state is read, so no mark can appear after a stopping task was seen
 //! without one.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use api_compat::extensions::labels;
 use flotilla_balancer::protocol::{self, Node, Port, PortId, Service, ShortId};
-use flotilla_model::{ContainerId, ServiceId, Traffic};
+use flotilla_model::ContainerId;
 use flotilla_planner::routing;
 use flotilla_runtime::clock;
 
@@ -22,24 +21,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 const REPLACEMENT_STARTUP_SECONDS: i64 = 30;
 
 impl IngressServer {
-    /// Returns the traffic of each service: this manager's own, and that of the nodes while it has led. May include
-    /// recently removed services.
-    pub fn traffic(&self) -> BTreeMap<ServiceId, Traffic> {
-        let own = self.balancer.traffic().into_iter();
-        let mut all = own
-            .filter_map(|(id, counted)| {
-                let traffic = Traffic {
-                    requests: counted.requests,
-                    open: counted.open,
-                    responses: counted.responses,
-                };
-                Some((id.parse().ok()?, traffic))
-            })
-            .collect();
-        self.manager.agents.add_traffic(&mut all);
-        all
-    }
-
     /// Routes a port to its services, or to the containers that own it. Returns `None` if it is not needed, or else its
     /// address.
     pub(super) async fn route(
@@ -51,7 +32,7 @@ impl IngressServer {
             let table = lock(&self.port_table);
             let marks = table
                 .publishers(port)
-                .map(|it| self.balancer.mark(ShortId::of(it.as_bytes())));
+                .map(|it| self.listeners.balancer.mark(ShortId::of(it.as_bytes())));
             let marks: Vec<_> = marks.collect();
             let cluster = self.manager.cluster();
             // Tasks of a removed service do not keep a port open, since the service defines its address and routes.
@@ -84,19 +65,19 @@ impl IngressServer {
         };
         self.check_port_free(port).await?;
         wanted.address = self.address_for(wanted.address)?;
-        self.balancer.route(&wanted).await;
+        self.listeners.balancer.route(&wanted).await;
         Ok(Some(wanted.address))
     }
 
     /// Returns the bind address for a service that requests `wanted`. A service cannot override
     /// `--entry-point-address`.
     pub(super) fn address_for(&self, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, String> {
-        match (wanted, self.address) {
+        match (wanted, self.settings.address) {
             (Some(wanted), Some(only)) if wanted != only && !only.is_unspecified() => Err(format!(
                 "{} requests {wanted}, but --entry-point-address allows only {only}",
                 labels::LISTEN
             )),
-            _ => Ok(wanted.or(self.address)),
+            _ => Ok(wanted.or(self.settings.address)),
         }
     }
 
@@ -108,21 +89,22 @@ impl IngressServer {
             let address = node_address(&self.fleet.host(&node.id)?.info).to_owned();
             Some((node.id.to_string(), Node { address, key }))
         });
-        self.balancer.relay().set_nodes(&nodes.collect());
+        self.listeners.balancer.relay().set_nodes(&nodes.collect());
     }
 
     /// Periodically cleans up, and follows the addresses of nodes and the managers' key. Never returns.
     pub(super) async fn sweep(&self) {
-        let mut seed = self.manager.agents.relay_seed();
+        let mut seed = self.manager.core.relay_seed();
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let cluster = self.manager.cluster();
-            self.balancer
+            self.listeners
+                .balancer
                 .sweep(|id| id.parse().is_ok_and(|id| cluster.service(id).is_some()));
             self.update_relays();
             // One interval late, so that the nodes know a new key before it is used.
-            let due = std::mem::replace(&mut seed, self.manager.agents.relay_seed());
-            if let Err(error) = self.balancer.relay().set_key(&due) {
+            let due = std::mem::replace(&mut seed, self.manager.core.relay_seed());
+            if let Err(error) = self.listeners.balancer.relay().set_key(&due) {
                 tracing::warn!(%error, "failed to update the relay key");
             }
         }

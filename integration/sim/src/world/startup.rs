@@ -3,17 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_control::Manager;
-use flotilla_engine::Fleet;
-use flotilla_ingress::{IngressServer, Scope};
+use flotilla_assembly::{Assembly, Parts};
+use flotilla_ingress::Scope;
 use flotilla_model::encryption::{KEY_BYTES, Seal};
 use flotilla_planner::overlay::SwitchImage;
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::scheduler::PullTo;
 use flotilla_planner::view;
-use flotilla_proxy::Proxy;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::{Process, Tasks};
+use flotilla_runtime::spawn::Process;
 use flotilla_state::Cluster;
 use raft_store::{
     DurableDisk, Ended, Identity as LogIdentity, MemberId, OpenError, Options, Stepper, Store,
@@ -41,7 +39,7 @@ pub(super) enum ManagerError {
 }
 
 impl World {
-    /// Runs one incarnation of a manager, wired as in `flotilla-app`.
+    /// Runs one incarnation of a manager.
     pub(super) async fn run_manager(
         self: &Arc<Self>,
         number: usize,
@@ -68,13 +66,11 @@ impl World {
         while !self.is_founder(number) && store.view().id().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        let tasks = Tasks::new();
         let dials = Arc::new(HostDialers {
             hosts: self.hosts.clone(),
             manager: number,
             incarnation: Arc::clone(incarnation),
         });
-        let fleet = Fleet::new(dials, tasks.clone());
         let settings = view::Settings {
             cluster: self.cluster,
             cluster_name: "simulated".to_owned(),
@@ -90,17 +86,29 @@ impl World {
             managers: self.peer_dialer(number, incarnation),
         };
         let failed = |error: flotilla_control::Error| ManagerError::Failed(error.to_string());
-        let opened = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone());
-        let manager = opened.await.map_err(failed)?;
+        let parts = Parts {
+            settings,
+            log,
+            dials,
+            // The ingress is off because it would open real sockets.
+            ingress: flotilla_ingress::Settings {
+                scope: Scope::Off,
+                address: None,
+            },
+            state_source: None,
+        };
+        let assembly = Assembly::open(parts).await.map_err(failed)?;
+        let manager = &assembly.manager;
         let members = self.hosts.iter().map(|host| Member {
             endpoint: host.endpoint(),
             name: None,
             address: None,
             assumed: false,
         });
-        let members = match manager.core.is_alone() {
-            true => members.collect(),
-            false => Vec::new(),
+        let members = if manager.core.is_alone() {
+            members.collect()
+        } else {
+            Vec::new()
         };
         manager.connect_nodes(members).await;
         let settings = flotilla_proxy::Settings {
@@ -118,18 +126,14 @@ impl World {
             alerter: None,
             graphs: None,
         };
-        // Ingress is off because it would open real sockets.
-        let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
-        let entry = IngressServer::new(Scope::Off, None, cluster, hosts, tasks.clone());
-        let proxy = Proxy::new(Arc::clone(&manager), Arc::clone(&fleet), entry, settings);
         let incarnation = Arc::clone(incarnation);
         lock(&machine.state).server = Some(Server {
-            proxy: Arc::new(proxy),
-            fleet,
-            manager: Arc::clone(&manager),
+            proxy: assembly.start_api(settings),
+            fleet: Arc::clone(manager.core.fleet()),
+            manager: Arc::clone(manager),
             process,
             incarnation,
-            tasks,
+            tasks: assembly.tasks.clone(),
         });
         self.start_monitoring(number);
         self.steps.print(format!("{} serves", self.name_of(number)));

@@ -19,34 +19,29 @@ mod stops;
 mod sync;
 pub(crate) mod tracker;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::{NodeId, ServiceId, Traffic};
-use flotilla_planner::agents::{NodeTraffic, problems};
+use flotilla_model::NodeId;
+use flotilla_planner::agents::problems;
 use flotilla_planner::overlay::protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_runtime::KeyedLock;
 use parking_lot::Mutex;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use crate::{Autoscaler, Core, Services};
+use crate::leader::RELAY_KEY;
+use crate::{Autoscaler, Core};
 
 pub(crate) use self::sync::remove_all;
 
 /// The interval at which each manager refreshes its warnings.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The purpose for which the managers' relay key is derived.
-const RELAY_KEY: &[u8] = b"relay key";
-
 /// Manages the node agents.
 #[derive(Debug)]
 pub struct Agents {
     core: Arc<Core>,
-    services: Arc<Services>,
     autoscaler: Arc<Autoscaler>,
-    traffic: Mutex<NodeTraffic>,
     warnings: Mutex<Vec<String>>,
     /// Keeps a node's agents from importing their image twice.
     creating: KeyedLock<NodeId>,
@@ -54,25 +49,14 @@ pub struct Agents {
 }
 
 impl Agents {
-    pub(crate) fn new(
-        core: &Arc<Core>,
-        services: &Arc<Services>,
-        autoscaler: &Arc<Autoscaler>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(core: &Arc<Core>, autoscaler: &Arc<Autoscaler>) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
-            services: Arc::clone(services),
             autoscaler: Arc::clone(autoscaler),
-            traffic: Mutex::default(),
             warnings: Mutex::default(),
             creating: KeyedLock::default(),
             socket_clients: socket_links::SocketClients::new(core),
         })
-    }
-
-    /// Returns the private key with which all managers connect to relays.
-    pub fn relay_seed(&self) -> [u8; 32] {
-        self.core.seal.derive(RELAY_KEY)
     }
 
     /// Returns the token with which processes on a node's host hand sockets to each other.
@@ -89,11 +73,6 @@ impl Agents {
             self.core.term().agents.until_updated(),
         )
         .await;
-    }
-
-    /// Adds the traffic that the nodes have reported to this manager.
-    pub fn add_traffic(&self, all: &mut BTreeMap<ServiceId, Traffic>) {
-        self.traffic.lock().add_to(all);
     }
 
     /// Returns the warnings about agents and encryption. It never waits for a node.
@@ -116,7 +95,7 @@ impl Agents {
         }
     }
 
-    /// Returns the public key that belongs to [`Self::relay_seed`] in a generation.
+    /// Returns the public key that belongs to [`Core::relay_seed`] in a generation.
     fn relay_key(&self, generation: usize) -> Option<PublicKey> {
         let seed = self.core.seal.of_generation(generation)?.derive(RELAY_KEY);
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;

@@ -84,7 +84,10 @@ impl Agents {
             served: 0,
         };
         term.tasks.stopping().run(Box::pin(rounds.run())).await;
-        self.traffic.lock().retain(|_| false, |_| true);
+        self.autoscaler
+            .node_traffic
+            .lock()
+            .retain(|_| false, |_| true);
     }
 }
 
@@ -171,7 +174,7 @@ impl Rounds<'_> {
                 plan.into_iter()
                     .for_each(|plan| self.update_slots(view, kind, plan));
             }
-            self.agents.traffic.lock().retain(
+            self.agents.autoscaler.node_traffic.lock().retain(
                 |agent| switches.get(agent).is_some_and(|it| view.is_up(it.host.id)),
                 |service| view.cluster.service(service).is_some(),
             );
@@ -187,7 +190,7 @@ impl Rounds<'_> {
             let pem = match cached.remove(&secret.data) {
                 Some(pem) => pem,
                 // A node keeps serving the version that it has loaded, and the next round tries again.
-                None => match self.agents.services.file_data(secret).await {
+                None => match self.agents.core.file_data(secret).await {
                     Ok(data) => Secret(String::from_utf8_lossy(&data).into_owned()),
                     Err(_) => continue,
                 },

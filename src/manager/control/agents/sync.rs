@@ -187,7 +187,10 @@ impl Agents {
                 known.revision = report.revision;
             }
             if let Some(status) = Status::of_ingress(report) {
-                self.traffic.lock().record(agent, &status.traffic);
+                self.autoscaler
+                    .node_traffic
+                    .lock()
+                    .record(agent, &status.traffic);
             }
             self.wake(report);
         }

@@ -28,15 +28,6 @@ const STALE: Duration = Duration::from_secs(30);
 
 type Counts = BTreeMap<ServiceId, Traffic>;
 
-/// Reads the counters of this manager's ingress.
-pub(super) struct TrafficSource(Box<dyn Fn() -> Counts + Send + Sync>);
-
-impl std::fmt::Debug for TrafficSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("TrafficSource")
-    }
-}
-
 /// The traffic on all managers between the last two samples.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
@@ -64,10 +55,12 @@ impl Meter {
 }
 
 impl Autoscaler {
-    /// Sets how this manager reads the traffic at its ingress. Call it only once.
-    pub fn set_traffic_source(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
-        let registered = self.traffic_source.set(TrafficSource(Box::new(count)));
-        debug_assert!(registered.is_ok(), "callback registered twice");
+    /// Returns the traffic of each service: this manager's own, and that of the nodes while it has led. May include
+    /// services that were removed recently.
+    pub fn traffic(&self) -> Counts {
+        let mut counts = self.ingress.traffic();
+        self.node_traffic.lock().add_to(&mut counts);
+        counts
     }
 
     /// Samples the traffic on all managers and nodes. An unreachable manager is assumed to have none.
@@ -112,10 +105,7 @@ impl Autoscaler {
 
     async fn counts_at(&self, manager: ManagerId) -> Option<Counts> {
         if manager == self.core.me {
-            return self
-                .traffic_source
-                .get()
-                .map(|traffic_source| traffic_source.0());
+            return Some(self.traffic());
         }
         let request = Request::new(full(Bytes::new()));
         let reply = self

@@ -12,10 +12,11 @@ mod activation;
 mod load;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{RequestId, Service, ServiceId};
+use flotilla_planner::agents::NodeTraffic;
 use flotilla_planner::autoscaling::capacity::{self, Observed};
 use flotilla_planner::autoscaling::scaled_service::{self, Recommendation, ScaledService};
 use flotilla_planner::history::{Entry, Kind, Subject};
@@ -25,10 +26,10 @@ use flotilla_runtime::clock;
 use flotilla_state::Command;
 use parking_lot::Mutex;
 
-use self::load::{Meter, TrafficSource};
+use self::load::Meter;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Core, InProgress, Services};
+use crate::{Core, InProgress, LocalIngress, Services};
 
 pub use self::load::TRAFFIC_PATH;
 pub use crate::autoscaling::activation::WAKE_PATH;
@@ -46,18 +47,24 @@ pub(super) struct ScalingState {
 pub struct Autoscaler {
     core: Arc<Core>,
     services: Arc<Services>,
-    /// Reads the traffic counters of the ingress.
-    traffic_source: OnceLock<TrafficSource>,
+    ingress: Arc<dyn LocalIngress>,
+    /// The traffic that the ingress agents have reported to this manager while it has led.
+    pub(crate) node_traffic: Mutex<NodeTraffic>,
     /// Services that are being scaled up from zero.
     waking: InProgress<ServiceId>,
 }
 
 impl Autoscaler {
-    pub(crate) fn new(core: &Arc<Core>, services: &Arc<Services>) -> Arc<Self> {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        services: &Arc<Services>,
+        ingress: &Arc<dyn LocalIngress>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
             services: Arc::clone(services),
-            traffic_source: OnceLock::default(),
+            ingress: Arc::clone(ingress),
+            node_traffic: Mutex::default(),
             waking: InProgress::default(),
         })
     }

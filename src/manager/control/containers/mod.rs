@@ -17,11 +17,11 @@ mod sockets;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use flotilla_runtime::KeyedLock;
 
-use crate::{Cleanup, Core, Files, Images, Networks, Nodes, Volumes};
+use crate::{Cleanup, Core, Files, Images, LocalIngress, Networks, Nodes, Volumes};
 
 /// Creates containers and records changes to them.
 #[derive(Debug)]
@@ -35,11 +35,11 @@ pub struct Containers {
     pub(crate) files: Arc<Files>,
     /// Serialises creates by project name, then by missing path.
     bind_locks: KeyedLock<String>,
-    /// Closes ingress listeners on this machine.
-    port_releaser: OnceLock<ports::PortReleaser>,
+    ingress: Arc<dyn LocalIngress>,
 }
 
 impl Containers {
+    #[expect(clippy::too_many_arguments, reason = "one handle per dependency")]
     pub(crate) fn new(
         core: &Arc<Core>,
         nodes: &Arc<Nodes>,
@@ -48,6 +48,7 @@ impl Containers {
         networks: &Arc<Networks>,
         volumes: &Arc<Volumes>,
         files: &Arc<Files>,
+        ingress: &Arc<dyn LocalIngress>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
@@ -58,7 +59,7 @@ impl Containers {
             volumes: Arc::clone(volumes),
             files: Arc::clone(files),
             bind_locks: KeyedLock::default(),
-            port_releaser: OnceLock::default(),
+            ingress: Arc::clone(ingress),
         })
     }
 }

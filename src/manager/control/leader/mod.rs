@@ -21,32 +21,34 @@ pub(crate) mod shared_reads;
 pub(crate) mod term;
 mod work_queue;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use flotilla_engine::Fleet;
+use flotilla_engine::{Classifier, Fleet};
 use flotilla_model::encryption::Seal;
-use flotilla_model::inventory::Classification;
-use flotilla_model::{Caller, ClusterId, ManagerId, NodeId, Policy, Protocol, RequestId};
+use flotilla_model::{Caller, ClusterId, ManagerId, NodeId, Policy, RequestId};
 use flotilla_planner::disks::records::ImageNotes;
 use flotilla_planner::scheduler::{Random, Scheduler};
 use flotilla_planner::view::{Image, Settings, TagCache, View};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_state::{Change, Cluster, Command, DeferredJob};
-use flotilla_transport::PeerDialer;
+use flotilla_transport::{DialFactory, PeerDialer};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store, watch};
 
-use crate::Error;
 use crate::job_error::JobError;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::metrics::Metrics;
+use crate::{Error, ForeignPorts};
 
 /// The number of nodes that [`Core::view_in_batches`] reads at a time.
 const NODES_PER_BATCH: usize = 50;
+/// The purpose for which the managers' relay key is derived.
+pub(crate) const RELAY_KEY: &[u8] = b"relay key";
 
 /// The log of a manager.
 #[derive(Debug)]
@@ -59,15 +61,6 @@ pub struct Log {
     pub seal: Arc<Seal>,
     /// Dials the other managers.
     pub managers: Arc<dyn PeerDialer>,
-}
-
-/// Returns true for ports that another process on this machine uses.
-struct PortFilter(Box<dyn Fn(Protocol, u16) -> bool + Send + Sync>);
-
-impl std::fmt::Debug for PortFilter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PortFilter")
-    }
 }
 
 /// The log, term, fleet and settings that all components share.
@@ -87,8 +80,8 @@ pub struct Core {
     pub(crate) image_notes: Mutex<ImageNotes>,
     /// Set once the tasks that check disks and store the history are started.
     is_monitoring: AtomicBool,
-    /// Host ports that the scheduler must not allocate. See [`Self::avoid_ports`].
-    avoided: OnceLock<PortFilter>,
+    /// Host ports that the scheduler must not allocate.
+    pub(crate) foreign_ports: Arc<dyn ForeignPorts>,
     pub(crate) tasks: Tasks,
     /// When this manager started, on the monotonic clock.
     pub(crate) began: std::time::Instant,
@@ -96,13 +89,16 @@ pub struct Core {
 }
 
 impl Core {
-    /// Opens the cluster in `log`, or creates the cluster if the log is empty.
-    pub(crate) async fn open(
+    /// Opens the cluster in `log`, or creates the cluster if the log is empty. `dials` connects to engines.
+    pub fn open(
         settings: Settings,
         log: Log,
-        fleet: Arc<Fleet>,
+        dials: Arc<dyn DialFactory>,
+        foreign_ports: Arc<dyn ForeignPorts>,
         tasks: Tasks,
-    ) -> Result<Arc<Self>, Error> {
+    ) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
+        let classifier = classifier(log.store.clone(), settings.clone());
+        let fleet = Fleet::with_classifier(dials, Some(classifier), tasks.clone());
         let metrics = Arc::new(Metrics::new(&fleet.metrics));
         let core = Self {
             term: ArcSwap::from_pointee(Term::new(log.store.clone(), None, &metrics)),
@@ -117,7 +113,7 @@ impl Core {
             history: Mutex::default(),
             image_notes: Mutex::default(),
             is_monitoring: AtomicBool::new(false),
-            avoided: OnceLock::new(),
+            foreign_ports,
             tasks,
             began: clock::instant(),
             leader_clock: Mutex::default(),
@@ -129,20 +125,12 @@ impl Core {
                 policy: Policy::of_new_cluster(settings.has_ingress),
             },
         };
-        if core.cluster().id() != Some(settings.cluster) {
-            core.commit(init).await?;
-        }
-        let core = Arc::new(core);
-        let weak = Arc::downgrade(&core);
-        let classification = move |container: &_| {
-            let core = weak.upgrade()?;
-            Some(core.view(|view| view.classification(container)))
-        };
-        let inventory = &core.fleet.inventory;
-        inventory.register(move |container| {
-            classification(container).unwrap_or(Classification::AsLabelled)
-        });
-        Ok(core)
+        Box::pin(async move {
+            if core.cluster().id() != Some(core.cluster_id()) {
+                core.commit(init).await?;
+            }
+            Ok(Arc::new(core))
+        })
     }
 
     /// Ends the current term and returns the new one.
@@ -256,14 +244,8 @@ impl Core {
     pub(crate) fn with_random<T>(&self, decide: impl FnOnce(&Random<'_>) -> T) -> T {
         decide(&Random {
             number: u64::from_le_bytes(clock::random_bytes()),
-            is_port_avoided: &|protocol, number| self.is_port_avoided(protocol, number),
+            is_port_avoided: &|protocol, number| self.foreign_ports.contains(protocol, number),
         })
-    }
-
-    /// Returns true if another process on this machine uses the port.
-    pub(crate) fn is_port_avoided(&self, protocol: Protocol, number: u16) -> bool {
-        let avoided = self.avoided.get();
-        avoided.is_some_and(|avoided| avoided.0(protocol, number))
     }
 
     /// Resolves an image reference. Returns `None` if no node that is up has the image.
@@ -277,11 +259,19 @@ impl Core {
         self.schedule(|scheduler, view| scheduler.nodes.stale(view))
     }
 
-    /// Sets the check for host ports that another process on this machine uses. The cluster does not choose such
-    /// ports, because clients of the manager would reach that process. Call it only once.
-    pub fn avoid_ports(&self, is_taken: impl Fn(Protocol, u16) -> bool + Send + Sync + 'static) {
-        let registered = self.avoided.set(PortFilter(Box::new(is_taken)));
-        debug_assert!(registered.is_ok(), "callback registered twice");
+    /// Returns the engines of the cluster.
+    pub fn fleet(&self) -> &Arc<Fleet> {
+        &self.fleet
+    }
+
+    /// Returns the Prometheus metrics of this manager.
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Returns the private key with which all managers connect to relays.
+    pub fn relay_seed(&self) -> [u8; 32] {
+        self.seal.derive(RELAY_KEY)
     }
 
     /// This manager as the caller of a command.
@@ -351,4 +341,17 @@ impl Core {
         self.commit(Command::JobDone { node, job }).await?;
         Ok(())
     }
+}
+
+/// Lets the inventory classify containers against the committed state.
+fn classifier(store: Store<Cluster>, settings: Settings) -> Classifier {
+    Classifier(Box::new(move |inventory, container| {
+        let view = View {
+            cluster: &store.view(),
+            inventory,
+            settings: &settings,
+            now: clock::now(),
+        };
+        view.classification(container)
+    }))
 }

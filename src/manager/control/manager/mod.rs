@@ -6,11 +6,9 @@ mod reconciler;
 
 use std::sync::Arc;
 
-use flotilla_engine::Fleet;
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view::{Settings, View};
-use flotilla_runtime::spawn::Tasks;
 use flotilla_state::Cluster;
 use futures_util::future::BoxFuture;
 use raft_store::watch;
@@ -22,8 +20,8 @@ use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Disks, Error, Images, Log, Networks, Nodes, Protector,
-    Rescheduler, Services, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Disks, Images, LocalIngress, Networks, Nodes, Protector,
+    Rescheduler, Services, StateSource, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.
@@ -62,56 +60,52 @@ pub struct Manager {
 }
 
 impl Manager {
-    /// Opens a manager with the cluster in `log`, or creates the cluster if the log is empty.
-    pub fn open(
-        settings: Settings,
-        log: Log,
-        fleet: Arc<Fleet>,
-        tasks: Tasks,
-    ) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
-        Box::pin(async move {
-            let core = Core::open(settings, log, fleet, tasks).await?;
-            let nodes = Nodes::new(&core);
-            let images = Images::new(&core);
-            let disks = Disks::new(&core, &images);
-            let cleanup = Cleanup::new(&core);
-            let networks = Networks::new(&core, &cleanup);
-            let volumes = Volumes::new(&core, &cleanup);
-            let files = Files::new(&core);
-            let containers = Containers::new(
-                &core, &nodes, &images, &cleanup, &networks, &volumes, &files,
-            );
-            let services = Services::new(&core, &images, &volumes, &containers);
-            let autoscaler = Autoscaler::new(&core, &services);
-            let agents = Agents::new(&core, &services, &autoscaler);
-            let rescheduler = Rescheduler::new(
-                &core,
-                &nodes,
-                &images,
-                &cleanup,
-                &networks,
-                &volumes,
-                &containers,
-                &services,
-            );
-            let protector = Protector::new(&core, &volumes, &files, &rescheduler);
-            Ok(Arc::new(Self {
-                metrics: Arc::clone(&core.metrics),
-                core,
-                nodes,
-                images,
-                disks,
-                cleanup,
-                networks,
-                volumes,
-                files,
-                containers,
-                services,
-                autoscaler,
-                agents,
-                rescheduler,
-                protector,
-            }))
+    /// Creates the components around `core`. Nothing runs until [`Self::connect_nodes`].
+    pub fn new(
+        core: Arc<Core>,
+        ingress: &Arc<dyn LocalIngress>,
+        state_source: Option<StateSource>,
+    ) -> Arc<Self> {
+        let nodes = Nodes::new(&core);
+        let images = Images::new(&core);
+        let disks = Disks::new(&core, &images);
+        let cleanup = Cleanup::new(&core);
+        let networks = Networks::new(&core, &cleanup);
+        let volumes = Volumes::new(&core, &cleanup);
+        let files = Files::new(&core);
+        let containers = Containers::new(
+            &core, &nodes, &images, &cleanup, &networks, &volumes, &files, ingress,
+        );
+        let services = Services::new(&core, &images, &volumes, &containers, ingress);
+        let autoscaler = Autoscaler::new(&core, &services, ingress);
+        let agents = Agents::new(&core, &autoscaler);
+        let rescheduler = Rescheduler::new(
+            &core,
+            &nodes,
+            &images,
+            &cleanup,
+            &networks,
+            &volumes,
+            &containers,
+            &services,
+        );
+        let protector = Protector::new(&core, &volumes, &files, &rescheduler, state_source);
+        Arc::new(Self {
+            metrics: Arc::clone(&core.metrics),
+            core,
+            nodes,
+            images,
+            disks,
+            cleanup,
+            networks,
+            volumes,
+            files,
+            containers,
+            services,
+            autoscaler,
+            agents,
+            rescheduler,
+            protector,
         })
     }
 

@@ -234,7 +234,7 @@ impl Protector {
         node: NodeId,
         repository: &Repository,
     ) -> Result<(), Error> {
-        let Some(source) = self.state_source.get() else {
+        let Some(source) = &self.state_source else {
             return Ok(());
         };
         let prefix = RequestId::from_bytes(clock::random_bytes()).to_string();

@@ -20,7 +20,7 @@ mod rounds;
 mod standbys;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Instant;
 use std::{fmt, io};
 
@@ -57,7 +57,8 @@ pub struct Protector {
     volumes: Arc<Volumes>,
     files: Arc<Files>,
     rescheduler: Arc<Rescheduler>,
-    state_source: OnceLock<StateSource>,
+    /// `None` in a simulation, whose backups then lack the cluster's state.
+    state_source: Option<StateSource>,
 }
 
 /// What one term knows about protected volumes.
@@ -83,20 +84,15 @@ impl Protector {
         volumes: &Arc<Volumes>,
         files: &Arc<Files>,
         rescheduler: &Arc<Rescheduler>,
+        state_source: Option<StateSource>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
             volumes: Arc::clone(volumes),
             files: Arc::clone(files),
             rescheduler: Arc::clone(rescheduler),
-            state_source: OnceLock::new(),
+            state_source,
         })
-    }
-
-    /// Sets where backups of the cluster's state come from. Call it only once.
-    pub fn set_state_source(&self, source: StateSource) {
-        let registered = self.state_source.set(source);
-        debug_assert!(registered.is_ok(), "callback registered twice");
     }
 
     /// Returns the volumes that can be protected, or only those that are. Only the leader knows about their copies.

@@ -32,33 +32,10 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// Maximum response size in bytes. The body is `true` or `false`.
 const MAX_RESPONSE_BYTES: usize = 16;
 
-/// Returns true if this manager's ingress routes to a container or has connections to it.
-pub(crate) struct ConnectionCheck(Box<dyn Fn(ContainerId) -> bool + Send + Sync>);
-
-impl std::fmt::Debug for ConnectionCheck {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ConnectionCheck")
-    }
-}
-
 impl Services {
-    /// Registers the ingress's connection check. Call it only once.
-    pub fn set_connection_check(
-        &self,
-        routes: impl Fn(ContainerId) -> bool + Send + Sync + 'static,
-    ) {
-        let registered = self.connection_check.set(ConnectionCheck(Box::new(routes)));
-        debug_assert!(registered.is_ok(), "callback registered twice");
-    }
-
     /// Returns true if clients of this manager are, or may yet be, connected to the container of a task.
     pub fn routes_clients_to(&self, container: ContainerId) -> bool {
-        let routes = || {
-            self.connection_check
-                .get()
-                .is_some_and(|routes| routes.0(container))
-        };
-        self.core.cluster().accepts_connections(container) || routes()
+        self.core.cluster().accepts_connections(container) || self.ingress.is_using(container)
     }
 
     /// Waits until a task's container is drained. Fails if it should keep running.

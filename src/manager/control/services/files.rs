@@ -13,8 +13,8 @@ use flotilla_state::{Cluster, Command, NewFile, Refusal};
 use raft_store::{Blob, BlobError};
 
 use super::Services;
-use crate::Error;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
+use crate::{Core, Error};
 
 /// Refuses the removal of a secret that a service's label names as its TLS certificate. The state checks those that tasks mount.
 fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
@@ -124,7 +124,9 @@ impl Services {
         };
         self.core.term().log.decide(decide).await.map(drop)
     }
+}
 
+impl Core {
     /// Returns the data of a secret or a config.
     pub async fn file_data(&self, file: &ServiceFile) -> Result<Vec<u8>, Error> {
         let unreadable = |why: &dyn std::fmt::Display| Error::Unreadable {
@@ -133,17 +135,13 @@ impl Services {
             why: why.to_string(),
         };
         let id = raft_store::BlobId(*file.data.as_bytes());
-        let read = self
-            .core
-            .store
-            .blob(id, clock::deadline(COMMIT_TIMEOUT))
-            .await;
+        let read = self.store.blob(id, clock::deadline(COMMIT_TIMEOUT)).await;
         let sealed = read.map_err(|error| match error {
             BlobError::Unreadable { .. } => unreadable(&error),
             BlobError::Late | BlobError::Stopped(_) => Error::Late(error),
         })?;
         let sealed = sealed.ok_or_else(|| unreadable(&"it is not on the disk of the log"))?;
-        let opened = self.core.seal.open(&context(file.id), &sealed);
+        let opened = self.seal.open(&context(file.id), &sealed);
         opened.map_err(|error| unreadable(&error))
     }
 }

@@ -12,11 +12,11 @@ mod task_containers;
 mod task_files;
 mod task_placement;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use flotilla_runtime::KeyedLock;
 
-use crate::{Containers, Core, Images, Volumes};
+use crate::{Containers, Core, Images, LocalIngress, Volumes};
 
 /// Manages services, tasks, secrets and configs.
 #[derive(Debug)]
@@ -28,8 +28,7 @@ pub struct Services {
     pulls: KeyedLock<String>,
     /// Cached reasons why tasks are pending.
     pending_reasons: task_placement::Reasons,
-    /// Reports whether the ingress routes clients to a container.
-    connection_check: OnceLock<connections::ConnectionCheck>,
+    ingress: Arc<dyn LocalIngress>,
 }
 
 impl Services {
@@ -38,6 +37,7 @@ impl Services {
         images: &Arc<Images>,
         volumes: &Arc<Volumes>,
         containers: &Arc<Containers>,
+        ingress: &Arc<dyn LocalIngress>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
@@ -46,7 +46,7 @@ impl Services {
             containers: Arc::clone(containers),
             pulls: KeyedLock::default(),
             pending_reasons: task_placement::Reasons::default(),
-            connection_check: OnceLock::default(),
+            ingress: Arc::clone(ingress),
         })
     }
 }

@@ -131,7 +131,9 @@ impl Services {
         Specs {
             cluster,
             team: caller.team.as_ref(),
-            is_port_avoided: move |protocol, number| self.core.is_port_avoided(protocol, number),
+            is_port_avoided: move |protocol, number| {
+                self.core.foreign_ports.contains(protocol, number)
+            },
         }
     }
 

@@ -85,7 +85,7 @@ impl Services {
         known: &ServiceFile,
         data: Vec<u8>,
     ) -> Result<(NewFile, Blob), Error> {
-        let id = match self.file_data(known).await? == data {
+        let id = match self.core.file_data(known).await? == data {
             true => known.id,
             false => FileId::from_number(u128::from_be_bytes(clock::random_bytes())),
         };

@@ -179,6 +179,6 @@ impl Services {
                 reference.name
             ))
         })?;
-        Ok((self.file_data(known).await?, known.is_template))
+        Ok((self.core.file_data(known).await?, known.is_template))
     }
 }

@@ -218,7 +218,7 @@ async fn new_order(manager: &Manager, account: &Account, wanted: &AcmeHost) -> R
     let names = [Identifier::Dns(wanted.host.clone())];
     let current = certificate(&manager.cluster(), wanted);
     if let Some(secret) = current
-        && let Ok(pem) = manager.services.file_data(&secret).await
+        && let Ok(pem) = manager.core.file_data(&secret).await
         && let Some(replaced) = renewal::identifier(&pem)
     {
         match account
@@ -238,7 +238,7 @@ async fn account(manager: &Manager, directory: &str) -> Result<Account> {
     let builder = Account::builder()?;
     let known = secrets(&manager.cluster(), directory, ACCOUNT).pop();
     if let Some(secret) = known {
-        let data = manager.services.file_data(&secret).await?;
+        let data = manager.core.file_data(&secret).await?;
         return Ok(builder
             .from_credentials(serde_json::from_slice(&data)?)
             .await?);

@@ -44,7 +44,7 @@ pub(super) async fn poll(
     directory: &str,
     secret: &ServiceFile,
 ) -> Result<Duration> {
-    let pem = manager.services.file_data(secret).await?;
+    let pem = manager.core.file_data(secret).await?;
     let (identifier, validity) = identifier(&pem)
         .zip(validity(&pem))
         .context("the certificate cannot be parsed")?;

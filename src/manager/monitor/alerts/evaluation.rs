@@ -145,7 +145,7 @@ impl Alerter {
         known.retain(|id, _| secrets.iter().any(|it| it.id == *id));
         for secret in secrets {
             if !known.contains_key(&secret.id)
-                && let Ok(pem) = self.manager.services.file_data(&secret).await
+                && let Ok(pem) = self.manager.core.file_data(&secret).await
                 && let Some((from, until)) = flotilla_ingress::certificate_validity(&pem)
                 && let (Ok(from), Ok(until)) =
                     (Timestamp::from_second(from), Timestamp::from_second(until))

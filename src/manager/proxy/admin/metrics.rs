@@ -24,7 +24,7 @@ pub(crate) fn respond(proxy: &Proxy, query: Option<&str>) -> Outcome {
     let used = |node| measures.then(|| proxy.fleet.used_on(node))?;
     let mut gauges = proxy.manager.view(|view| Gauges::of(view, leads, used));
     let cluster = proxy.manager.cluster();
-    for (id, traffic) in proxy.entry.traffic() {
+    for (id, traffic) in proxy.manager.autoscaler.traffic() {
         if let Some(service) = cluster.service(id) {
             gauges.traffic(&service.name, traffic.requests, traffic.open);
         }

@@ -54,7 +54,7 @@ pub(crate) async fn respond_to_manager(
         PORTS_PATH => release(proxy, request.body_mut()).await,
         READS_PATH => Ok(stream_reads(proxy)),
         TIME_PATH => reply::ok_json(&proxy.manager.core.unshifted_time()),
-        TRAFFIC_PATH => reply::ok_json(&proxy.entry.traffic()),
+        TRAFFIC_PATH => reply::ok_json(&proxy.manager.autoscaler.traffic()),
         path if path.starts_with(WAKE_PATH) => wake(proxy, path),
         path if path.starts_with(REACHED_PATH) => Ok(is_reachable(proxy, path)),
         path if path.starts_with(CONNECTIONS_PATH) => has_connections(proxy, path),

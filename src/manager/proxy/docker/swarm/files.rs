@@ -105,7 +105,7 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
     let body = body_of(&mut exchange).await?;
     let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
     let services = &proxy.manager.services;
-    let data = services.file_data(&known).await;
+    let data = proxy.manager.core.file_data(&known).await;
     let spec = spec_of(&known, data.map_err(from_manager)?);
     let labels = spec.labels_of_update(kind, &body)?;
     let caller = &exchange.peer.caller;
@@ -163,7 +163,7 @@ async fn render(proxy: &Proxy, known: &ServiceFile) -> Result<String, ApiError> 
     let data = match known.kind {
         Kind::Secret => Vec::new(),
         Kind::Config => {
-            let data = proxy.manager.services.file_data(known).await;
+            let data = proxy.manager.core.file_data(known).await;
             data.map_err(from_manager)?
         }
     };
