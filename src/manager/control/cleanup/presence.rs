@@ -43,7 +43,7 @@ impl Cleanup {
                     .placement_of(container)
                     .map(|p| p.request);
                 if let Some(request) =
-                    request.filter(|request| !self.core.term().busy.contains(request))
+                    request.filter(|request| !self.core.term().containers.busy.contains(request))
                 {
                     self.core
                         .log_failure(self.core.commit(Command::Remove { request }).await);

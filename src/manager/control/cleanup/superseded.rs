@@ -112,7 +112,7 @@ impl Cleanup {
         let now = self.core.fleet.inventory.get(&id);
         let runs = now.is_some_and(|now| now.superseded.is_some() && now.state.is_up());
         let term = self.core.term();
-        let mut in_use = term.in_use.lock();
+        let mut in_use = term.containers.in_use.lock();
         match runs {
             true => in_use.insert(id),
             false => in_use.remove(&id),

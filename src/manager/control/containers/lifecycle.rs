@@ -64,7 +64,7 @@ impl Containers {
         let busy = container.request.map(|request| term.busy_with(request));
         self.expect_not_moved(&term.log.expected(), container)?;
         if container.superseded.is_some() {
-            term.in_use.lock().insert(container.id);
+            term.containers.in_use.lock().insert(container.id);
         }
         Ok(Changing {
             busy,
@@ -77,7 +77,12 @@ impl Containers {
     pub async fn stopping(&self, container: &Arc<Container>) -> Result<Changing, Error> {
         let changing = self.changing(container)?;
         if let Some(request) = &container.request {
-            self.core.term().first_starts.until_unmarked(request).await;
+            self.core
+                .term()
+                .containers
+                .first_starts
+                .until_unmarked(request)
+                .await;
         }
         Ok(changing)
     }
@@ -136,7 +141,7 @@ impl Containers {
             let term = self.core.term();
             // Mark first: later removal decisions see the mark, and the state read below includes all earlier ones.
             let starting = Starting {
-                _mark: Some(term.starting.mark(request)),
+                _mark: Some(term.containers.starting.mark(request)),
             };
             self.check_former_gone(request)?;
             self.nodes.clear_confirmed_loss(container.host.id).await?;
@@ -180,7 +185,7 @@ impl Containers {
     pub async fn record_stop(&self, changing: &Changing) -> Result<(), Error> {
         let term = self.core.term();
         self.record_change(changing, |view, seen, placement| {
-            let is_starting = term.starting.contains(&placement.request);
+            let is_starting = term.containers.starting.contains(&placement.request);
             after_stop(view, seen, placement).filter(|_| !is_starting)
         })
         .await
@@ -244,7 +249,7 @@ impl Containers {
         caller: &Caller,
     ) -> Result<(), Error> {
         let term = self.core.term();
-        let is_open = |id: &&NetworkId| term.pending_network_removals.lock().contains(*id);
+        let is_open = |id: &&NetworkId| term.networks.pending_removals.lock().contains(*id);
         let open: Vec<_> = container.networks.iter().filter(is_open).copied().collect();
         if open.is_empty() {
             return Ok(());
@@ -253,7 +258,7 @@ impl Containers {
             Ok(()) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
             Err(error) => return Err(error),
         }
-        let mut pending_network_removals = term.pending_network_removals.lock();
+        let mut pending_network_removals = term.networks.pending_removals.lock();
         pending_network_removals.retain(|id| !open.contains(id));
         Ok(())
     }

@@ -16,6 +16,7 @@ mod reverts;
 mod sockets;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;
+pub(crate) mod term_state;
 
 use std::sync::Arc;
 

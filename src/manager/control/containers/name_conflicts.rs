@@ -61,7 +61,7 @@ impl Containers {
             }
             match placement.container {
                 // An interrupted create left the reservation. Its result is known once the node is back.
-                None if !self.core.term().busy.contains(&request)
+                None if !self.core.term().containers.busy.contains(&request)
                     && !self.core.view(|view| view.is_up(placement.node)) =>
                 {
                     return Err(in_use(None));

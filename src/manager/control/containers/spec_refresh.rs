@@ -27,7 +27,7 @@ use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 
 /// Maximum number of concurrent refreshes. After an upgrade, all containers may need one.
-pub(crate) const MAX_CONCURRENCY: usize = 4;
+pub(super) const MAX_CONCURRENCY: usize = 4;
 /// Timeout for one read.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a read has failed.
@@ -41,7 +41,7 @@ impl Containers {
     pub(crate) fn spawn_spec_refresh(self: &Arc<Self>, term: &Arc<Term>, request: RequestId) {
         let (this, of) = (Arc::clone(self), Arc::clone(term));
         let refreshing = async move {
-            let _permit = of.spec_refreshes.acquire().await;
+            let _permit = of.containers.spec_refreshes.acquire().await;
             // Boxed, so that a waiting refresh needs little memory.
             let error = Box::pin(this.refresh_spec(&of, request)).await.err()?;
             tracing::warn!(%request, %error, "failed to refresh a create spec");
@@ -104,13 +104,13 @@ impl Containers {
         };
         // Checked after reading the state: a later change marks the result as outdated, and requeues the container when
         // it ends.
-        if term.busy.contains(&request) {
+        if term.containers.busy.contains(&request) {
             return Ok(());
         }
         let response = host
             .within(TIMEOUT, host.inspect_container(&container))
             .await?;
-        if term.busy.contains(&request) {
+        if term.containers.busy.contains(&request) {
             return Ok(());
         }
         let before = self.create_spec(request).await.unwrap_or_else(|error| {

@@ -8,7 +8,11 @@ mod replication;
 pub(crate) mod tags;
 pub(crate) mod transfer;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+use flotilla_planner::reconcile::StaleTag;
+use parking_lot::Mutex;
 
 use crate::Core;
 
@@ -18,6 +22,13 @@ pub struct Images {
     core: Arc<Core>,
     transfers: transfer::Transfers,
     tag_locks: moved_tags::Locks,
+}
+
+/// The images' part of a term.
+#[derive(Debug, Default)]
+pub(crate) struct ImageState {
+    /// Tags that may still point at their former images on some nodes.
+    pub(crate) stale_tags: Mutex<BTreeSet<StaleTag>>,
 }
 
 impl Images {

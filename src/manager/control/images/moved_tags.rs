@@ -157,7 +157,7 @@ impl Images {
             }
             {
                 let term = self.core.term();
-                let mut stale = term.stale_tags.lock();
+                let mut stale = term.images.stale_tags.lock();
                 stale.retain(|stale| hosts.contains_key(&stale.node));
                 stale.extend(having.iter().map(|(_, stale)| stale.clone()));
             }
@@ -169,7 +169,7 @@ impl Images {
     pub fn untag_moved<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let term = self.core.term();
-            let all = term.stale_tags.lock().clone();
+            let all = term.images.stale_tags.lock().clone();
             let here = all.iter().filter(|stale| stale.node == host.info.id);
             for stale in here.filter(|_| host.is_up()) {
                 let result = self.untag(&term, host, stale).await;
@@ -188,7 +188,7 @@ impl Images {
         let _guard = self.tag_locks.nodes.lock(host.info.id).await;
         host.reread(ListKind::Images).await;
         self.remove_stale_tag(stale, host).await?;
-        term.stale_tags.lock().remove(stale);
+        term.images.stale_tags.lock().remove(stale);
         Ok(())
     }
 

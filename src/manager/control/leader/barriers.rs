@@ -38,13 +38,13 @@ impl Core {
     /// Returns the actions for an object, from the expected state and the observations.
     pub(crate) fn actions(&self, term: &Term, key: Key) -> Vec<Action> {
         let cluster = term.log.expected();
-        let (in_use, stale_tags) = (term.in_use.lock(), term.stale_tags.lock());
-        let unschedulable = term.unschedulable.lock();
-        let mut backlogs = term.backlogs.lock();
+        let (in_use, stale_tags) = (term.containers.in_use.lock(), term.images.stale_tags.lock());
+        let unschedulable = term.services.unschedulable.lock();
+        let mut backlogs = term.reconciler.backlogs.lock();
         let progress = Progress {
             term_age: &|| flotilla_runtime::clock::instant().duration_since(term.began),
-            is_busy: &|request| term.busy.contains(&request),
-            was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
+            is_busy: &|request| term.containers.busy.contains(&request),
+            was_tried: &|node, job| term.reconciler.attempts.lock().was_tried(node, job),
             lacks_capacity: &|service, task| {
                 let tasks = unschedulable.get(&service);
                 tasks.is_some_and(|tasks| tasks.contains(&task))
@@ -56,7 +56,7 @@ impl Core {
             if let Key::Node(node) = key
                 && !view.is_up(node)
             {
-                term.attempts.lock().forget(node);
+                term.reconciler.attempts.lock().forget(node);
             }
             reconcile_with(view, &progress, &mut backlogs, key)
         })
@@ -70,15 +70,15 @@ impl Core {
         if self.actions(&term, key).is_empty() {
             return;
         }
-        term.queue.add([key]);
-        let _ = tokio::time::timeout(SETTLE_TIMEOUT, term.queue.drained()).await;
+        term.reconciler.queue.add([key]);
+        let _ = tokio::time::timeout(SETTLE_TIMEOUT, term.reconciler.queue.drained()).await;
     }
 
     /// Waits until the commands that follow from all observations so far are committed. Returns false if the state
     /// has not changed. Fails if this manager no longer leads, because a new leader may have freed resources.
     pub(crate) async fn flush_observations(&self) -> Result<bool, Error> {
         let before: Arc<Cluster> = self.cluster();
-        let drained = self.term().queue.drained();
+        let drained = self.term().reconciler.queue.drained();
         let _ = tokio::time::timeout(SETTLE_TIMEOUT, drained).await;
         self.confirm_leadership().await?;
         Ok(!Arc::ptr_eq(&before, &self.cluster()))

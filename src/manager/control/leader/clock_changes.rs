@@ -151,7 +151,7 @@ impl Core {
     /// Returns true if the time is set. Only the leader's clock counts, so the command is never forwarded.
     async fn set_time(&self, term: &Term, from: Timestamp, to: Timestamp) -> bool {
         let result = self.commit_in(term, Command::SetTime { from, to }).await;
-        term.tag_pulls.forget_all();
+        term.services.tag_pulls.forget_all();
         result
             .inspect_err(|error| tracing::warn!(%error, "failed to set the cluster's time"))
             .is_ok()

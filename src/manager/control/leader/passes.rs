@@ -83,17 +83,19 @@ impl Term {
         work: impl Future<Output = T> + Send + 'static,
         then: impl FnOnce(T) -> F + Send + 'static,
     ) {
-        if !self.passes.begin(pass) {
+        if !self.reconciler.passes.begin(pass) {
             return;
         }
         let term = Arc::clone(self);
         self.tasks.spawn(pass.span(), async move {
             let outcome = work.await;
-            if term.passes.end(pass) {
-                term.queue.add([pass.key()]);
+            if term.reconciler.passes.end(pass) {
+                term.reconciler.queue.add([pass.key()]);
             }
             if let Some(delay) = then(outcome).await {
-                term.queue.add_at(pass.key(), clock::deadline(delay));
+                term.reconciler
+                    .queue
+                    .add_at(pass.key(), clock::deadline(delay));
             }
         });
     }

@@ -5,12 +5,11 @@
 //!
 //! **Invariant**: a leader that steps down drops this data and nothing else. No reservation exists only here.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use flotilla_model::{ContainerId, Key, NetworkId, RequestId, ServiceId, TaskId};
-use flotilla_planner::reconcile::{Backlogs, StaleTag};
+use flotilla_model::{Key, RequestId};
+use flotilla_planner::reconcile::Backlogs;
 use flotilla_planner::scheduler::Scheduler;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
@@ -18,23 +17,23 @@ use flotilla_state::Cluster;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store};
-use tokio::sync::Semaphore;
 
 use crate::Error;
 use crate::agents::tracker::AgentTracker;
 use crate::autoscaling::ScalingState;
-use crate::containers::spec_refresh;
+use crate::containers::term_state::ContainerState;
+use crate::images::ImageState;
 use crate::leader::attempts::Attempts;
-use crate::leader::in_progress::{InProgress, Mark};
+use crate::leader::in_progress::Mark;
 use crate::leader::log::Log;
 use crate::leader::passes::Passes;
 use crate::leader::work_queue::WorkQueue;
 use crate::metrics::Metrics;
-use crate::networks::switches::SwitchQueue;
+use crate::networks::NetworkState;
 use crate::protection::ProtectionState;
-use crate::services::tag_pulls::TagPulls;
+use crate::services::ServiceState;
 
-/// One term of leadership.
+/// One term of leadership. Each component defines its own part, and has one field here.
 #[derive(Debug)]
 pub(crate) struct Term {
     /// Commits the decisions of this term.
@@ -43,48 +42,30 @@ pub(crate) struct Term {
     pub(crate) began: Instant,
     /// The time of the last command of earlier terms.
     pub(crate) last_earlier_command: Timestamp,
-    /// The scheduler's state between decisions.
+    /// The tasks that run as long as the term.
+    pub(crate) tasks: Tasks,
     pub(crate) scheduler: Arc<Mutex<Scheduler>>,
-    /// Creates and containers that clients are changing. Reconciliation waits until they are done.
-    pub(crate) busy: InProgress<RequestId>,
-    /// Containers that are being started. The networks that they join are in use.
-    pub(crate) starting: InProgress<RequestId>,
-    /// Containers that a job is starting for the first time. A client's stop waits for that.
-    pub(crate) first_starts: InProgress<RequestId>,
-    /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
-    pub(crate) pending_network_removals: Mutex<BTreeSet<NetworkId>>,
-    /// Request IDs that must not be used for another create, because an engine may still carry out an earlier one:
-    /// those without a container when the term began, and those that could not be renewed after a create got no
-    /// response.
-    pub(crate) unanswered: Mutex<BTreeSet<RequestId>>,
+    pub(crate) reconciler: ReconcilerState,
+    pub(crate) images: ImageState,
+    pub(crate) networks: NetworkState,
+    pub(crate) containers: ContainerState,
+    pub(crate) services: ServiceState,
+    pub(crate) autoscaler: ScalingState,
+    pub(crate) agents: AgentTracker,
+    pub(crate) protection: ProtectionState,
+}
+
+/// The reconciler's work in one term.
+#[derive(Debug, Default)]
+pub(crate) struct ReconcilerState {
     /// The objects to check.
     pub(crate) queue: WorkQueue,
     /// The slots that rolling updates still have to visit.
     pub(crate) backlogs: Mutex<Backlogs>,
-    /// Limits the concurrent refreshes of create specs.
-    pub(crate) spec_refreshes: Semaphore,
-    /// The overlay networks whose switches may need an update.
-    pub(crate) switches: SwitchQueue,
-    /// The configurations and reports of node agents.
-    pub(crate) agents: AgentTracker,
-    /// The work on protected volumes.
-    pub(crate) protection: ProtectionState,
     /// The attempts of all jobs, and the times for the next ones.
     pub(crate) attempts: Mutex<Attempts>,
-    /// Tags that may still point at their former images on some nodes.
-    pub(crate) stale_tags: Mutex<BTreeSet<StaleTag>>,
-    /// Superseded containers that clients have started to inspect their data.
-    pub(crate) in_use: Mutex<BTreeSet<ContainerId>>,
     /// The background passes in progress.
     pub(super) passes: Passes,
-    /// The tasks of services for which no node had capacity when they were last tried.
-    pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
-    /// The latest pull of each tag that services use.
-    pub(crate) tag_pulls: TagPulls,
-    /// The latest decisions of autoscaling.
-    pub(crate) autoscaler: ScalingState,
-    /// The tasks that run as long as the term.
-    pub(crate) tasks: Tasks,
 }
 
 impl Term {
@@ -93,38 +74,28 @@ impl Term {
         raft_term: Option<u64>,
         metrics: &Arc<Metrics>,
     ) -> Self {
-        let unanswered = store.view().unbound_requests().collect();
+        let cluster = store.view();
         Self {
-            unanswered: Mutex::new(unanswered),
             began: clock::instant(),
-            last_earlier_command: store.view().now(),
+            last_earlier_command: cluster.now(),
             log: Log::new(store, raft_term, Arc::clone(metrics)),
+            tasks: Tasks::new(),
             scheduler: Arc::default(),
-            busy: InProgress::default(),
-            starting: InProgress::default(),
-            first_starts: InProgress::default(),
-            pending_network_removals: Mutex::default(),
-            queue: WorkQueue::default(),
-            backlogs: Mutex::default(),
-            spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),
-            switches: SwitchQueue::default(),
+            reconciler: ReconcilerState::default(),
+            images: ImageState::default(),
+            networks: NetworkState::default(),
+            containers: ContainerState::new(&cluster),
+            services: ServiceState::default(),
+            autoscaler: ScalingState::default(),
             agents: AgentTracker::default(),
             protection: ProtectionState::default(),
-            attempts: Mutex::default(),
-            stale_tags: Mutex::default(),
-            in_use: Mutex::default(),
-            passes: Passes::default(),
-            unschedulable: Mutex::default(),
-            tag_pulls: TagPulls::default(),
-            autoscaler: ScalingState::default(),
-            tasks: Tasks::new(),
         }
     }
 
     /// Stops reconciliation of a create and its container until the result is dropped. Then the request is checked.
     pub(crate) fn busy_with(self: &Arc<Self>, request: RequestId) -> Busy {
         Busy {
-            mark: Some(self.busy.mark(request)),
+            mark: Some(self.containers.busy.mark(request)),
             term: Arc::clone(self),
             request,
         }
@@ -132,10 +103,10 @@ impl Term {
 
     /// Fails if the term is over, since a new leader may have decided otherwise.
     pub(crate) fn ensure_current(&self) -> Result<(), Error> {
-        match self.log.is_over() {
-            true => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
-            false => Ok(()),
+        if self.log.is_over() {
+            return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
         }
+        Ok(())
     }
 
     /// Ends the term. Its remaining work cannot commit anything more.
@@ -163,6 +134,6 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         drop(self.mark.take());
-        self.term.queue.add([Key::Request(self.request)]);
+        self.term.reconciler.queue.add([Key::Request(self.request)]);
     }
 }

@@ -98,11 +98,11 @@ impl Manager {
         loop {
             tokio::select! {
                 biased;
-                () = term.queue.wait() => {}
+                () = term.reconciler.queue.wait() => {}
                 () = self.core.fleet.inventory.changes().wait() => {}
             }
             drop(self.core.fleet.inventory.changes().take_keys());
-            drop(term.queue.take(clock::instant()));
+            drop(term.reconciler.queue.take(clock::instant()));
         }
     }
 }

@@ -41,11 +41,11 @@ impl Manager {
                 };
                 let request = placement.request;
                 // Mark first: a later stop sees the mark, and an earlier one has made the container busy.
-                let _first_start = term.first_starts.mark(request);
-                if !placement.belongs_to_task() && term.busy.contains(&request) {
+                let _first_start = term.containers.first_starts.mark(request);
+                if !placement.belongs_to_task() && term.containers.busy.contains(&request) {
                     return Ok(());
                 }
-                let _starting = term.starting.mark(request);
+                let _starting = term.containers.starting.mark(request);
                 // A starting task may already be running, so its service is reconciled only once the result is known.
                 let _busy = placement.belongs_to_task().then(|| term.busy_with(request));
                 self.rescheduler.start_container(term, host, *id).await

@@ -58,7 +58,7 @@ impl Manager {
             tokio::select! {
                 biased;
                 () = stopping.wait() => return,
-                () = term.queue.wait() => {}
+                () = term.reconciler.queue.wait() => {}
                 () = self.core.fleet.inventory.changes().wait() => {}
                 changed = applied.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep_until(next_resync.into()) => {}
@@ -66,11 +66,11 @@ impl Manager {
             // Not in the branch above, which a busy cluster might never reach.
             if clock::instant() >= next_resync {
                 next_resync = clock::deadline(RESYNC_INTERVAL);
-                term.backlogs.lock().clear();
-                term.queue.add(self.core.view(all_keys));
+                term.reconciler.backlogs.lock().clear();
+                term.reconciler.queue.add(self.core.view(all_keys));
             }
             let now = self.core.cluster();
-            term.queue.add(changed_keys(&seen, &now));
+            term.reconciler.queue.add(changed_keys(&seen, &now));
             let observed: BTreeSet<_> = self
                 .core
                 .fleet
@@ -79,11 +79,14 @@ impl Manager {
                 .take_keys()
                 .into_iter()
                 .collect();
-            term.backlogs.lock().note_changes(&seen, &now, &observed);
+            term.reconciler
+                .backlogs
+                .lock()
+                .note_changes(&seen, &now, &observed);
             seen = now;
-            term.queue.add(services_of(&seen, &observed));
-            term.queue.add(observed);
-            let due = term.queue.take(clock::instant());
+            term.reconciler.queue.add(services_of(&seen, &observed));
+            term.reconciler.queue.add(observed);
+            let due = term.reconciler.queue.take(clock::instant());
             self.reconcile_keys(&term, due.keys).await;
             drop(due.waiting);
         }
@@ -127,7 +130,9 @@ impl Manager {
             yield_between_batches(done).await;
             self.step(term, key, &mut proposed, &mut shown).await;
             if let Some(throttle) = throttle_delay(term, key) {
-                term.queue.throttle(key, clock::deadline(throttle));
+                term.reconciler
+                    .queue
+                    .throttle(key, clock::deadline(throttle));
             }
             if proposed.len() >= MAX_CONCURRENCY {
                 committed(term, std::mem::take(&mut proposed)).await;
@@ -148,6 +153,7 @@ impl Manager {
         };
         match self.core.view(|view| view.classification(&container)) {
             Classification::AsLabelled if container.request.is_some() => term
+                .reconciler
                 .queue
                 .add_at(Key::Container(id), clock::deadline(JOB_BATCH_DELAY)),
             _ => inventory.put(Container::clone(&container)),
@@ -163,10 +169,12 @@ impl Manager {
         shown: &mut Vec<ContainerId>,
     ) {
         match key {
-            Key::Network(network) => term.switches.add(network),
+            Key::Network(network) => term.networks.switches.add(network),
             Key::Node(node) => {
                 let networks = self.core.view(|view| view.networks_without(node));
-                networks.into_iter().for_each(|id| term.switches.add(id));
+                networks
+                    .into_iter()
+                    .for_each(|id| term.networks.switches.add(id));
             }
             Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
         }
@@ -188,7 +196,9 @@ impl Manager {
                         Err(error) => return not_committed(term, key, &error, Some(&command)),
                     },
                     Action::Run(..) if jobs == MAX_JOBS_PER_BATCH => {
-                        term.queue.add_at(key, clock::deadline(JOB_BATCH_DELAY));
+                        term.reconciler
+                            .queue
+                            .add_at(key, clock::deadline(JOB_BATCH_DELAY));
                     }
                     Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
                     Action::MarkUnmanaged(id) => self.core.fleet.inventory.mark_unmanaged(&id),
@@ -202,7 +212,9 @@ impl Manager {
                     Action::PlaceTasks(service, tasks) => {
                         self.services.place_tasks(term, service, tasks)
                     }
-                    Action::Requeue(pause) => term.queue.add_at(key, clock::deadline(pause)),
+                    Action::Requeue(pause) => {
+                        term.reconciler.queue.add_at(key, clock::deadline(pause))
+                    }
                 }
             }
             // A large service nearly always has more work. Its commit requeues it.
@@ -211,7 +223,9 @@ impl Manager {
             }
         }
         tracing::warn!(?key, "reconciliation did not converge; requeued");
-        term.queue.add_at(key, clock::deadline(REFUSAL_RETRY_DELAY));
+        term.reconciler
+            .queue
+            .add_at(key, clock::deadline(REFUSAL_RETRY_DELAY));
     }
 
     async fn submit(&self, term: &Term, command: Command) -> Result<Proposed, Error> {
@@ -224,9 +238,13 @@ impl Manager {
     /// Starts a job on a node, unless the job is already running or has to wait for its next attempt. Returns true if it
     /// has started.
     fn run(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, job: Job, key: Key) -> bool {
-        let admission = term.attempts.lock().begin(node, &job, clock::instant());
+        let admission = term
+            .reconciler
+            .attempts
+            .lock()
+            .begin(node, &job, clock::instant());
         if let Admission::Later(at) = admission {
-            term.queue.add_at(key, at);
+            term.reconciler.queue.add_at(key, at);
         }
         if admission != Admission::Now {
             return false;
@@ -254,12 +272,13 @@ impl Manager {
                     Err(error) => tracing::warn!(%node, ?job, %error, "a job failed"),
                 }
             }
-            term.attempts
+            term.reconciler
+                .attempts
                 .lock()
                 .end(node, &job, is_done, clock::instant());
             let services = services_of(&term.log.expected(), &BTreeSet::from([key]));
-            term.queue.add(services);
-            term.queue.add([key, Key::Node(node)]);
+            term.reconciler.queue.add(services);
+            term.reconciler.queue.add([key, Key::Node(node)]);
         });
         true
     }
@@ -297,7 +316,7 @@ fn throttle_delay(term: &Term, key: Key) -> Option<Duration> {
     let Key::Service(id) = key else {
         return None;
     };
-    if term.backlogs.lock().covers(id) {
+    if term.reconciler.backlogs.lock().covers(id) {
         return None;
     }
     let tasks = term.log.expected().tasks_of(id).count();
@@ -316,7 +335,7 @@ async fn committed(term: &Term, proposed: Vec<(Key, Proposed)>) {
 
 fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>) {
     if matches!(key, Key::Service(_)) {
-        term.backlogs.lock().clear();
+        term.reconciler.backlogs.lock().clear();
     }
     let again = match error {
         // Another command has already recorded the change, or the node has just left.
@@ -335,11 +354,12 @@ fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>
             tracing::warn!(%error, ?key, "failed to commit a reconcile command; requeued");
             // Placing the tasks of the failed command may requeue the service at once, and a full disk fails at once too.
             if matches!(key, Key::Service(_)) {
-                term.queue
+                term.reconciler
+                    .queue
                     .throttle(key, clock::deadline(THROTTLE_AFTER_FAILURE));
             }
             COMMIT_RETRY_DELAY
         }
     };
-    term.queue.add_at(key, clock::deadline(again));
+    term.reconciler.queue.add_at(key, clock::deadline(again));
 }

@@ -134,7 +134,7 @@ impl Networks {
         let network = network.id;
         let renumber = Command::RenumberNetwork { network, from, to };
         self.core.log_failure(self.core.commit(renumber).await);
-        self.core.term().switches.add(network);
+        self.core.term().networks.switches.add(network);
     }
 }
 

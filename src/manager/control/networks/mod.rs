@@ -63,6 +63,15 @@ use crate::{Cleanup, Core, Error};
 /// Timeout for an engine to create or remove a network, or to disconnect a container.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The networks' part of a term.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkState {
+    /// The overlay networks whose switches may need an update.
+    pub(crate) switches: switches::SwitchQueue,
+    /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
+    pub(crate) pending_removals: Mutex<BTreeSet<NetworkId>>,
+}
+
 /// Locks for creating and removing networks: one per network, or one per node for an overlay.
 #[derive(Debug, Default)]
 pub(super) struct Locks(KeyedLock<(NetworkId, Option<NodeId>)>);
@@ -107,7 +116,12 @@ impl NetworkLease {
 
 impl Drop for NetworkLease {
     fn drop(&mut self) {
-        self.networks.core.term().queue.add([Key::Node(self.node)]);
+        self.networks
+            .core
+            .term()
+            .reconciler
+            .queue
+            .add([Key::Node(self.node)]);
     }
 }
 
@@ -256,17 +270,17 @@ impl Networks {
             let mut at_rest = self.core.view_of(cluster, |view| {
                 networks::stopped_in_network(view, id, silent)
             });
-            at_rest.retain(|request| !term.starting.contains(request));
+            at_rest.retain(|request| !term.containers.starting.contains(request));
             let remove = Command::RemoveNetwork {
                 network: id,
                 at_rest,
             };
             Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), remove), ()))
         };
-        term.pending_network_removals.lock().insert(id);
+        term.networks.pending_removals.lock().insert(id);
         let outcome = term.log.decide(decide).await;
         if !matches!(outcome, Err(Error::Commit(_))) {
-            term.pending_network_removals.lock().remove(&id);
+            term.networks.pending_removals.lock().remove(&id);
         }
         outcome.map(drop)
     }

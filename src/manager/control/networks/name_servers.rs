@@ -47,7 +47,7 @@ impl Networks {
         let cached = self.core.view(|view| {
             let switches = &view.inventory.switches;
             let switch = networks.into_iter().find_map(|id| switches.of(node, id))?;
-            let mut all = term.switches.default_options.0.lock();
+            let mut all = term.networks.switches.default_options.0.lock();
             let of_node = all.entry(node).or_default();
             of_node.retain(|(id, _), _| switches.contains(id));
             let cell = of_node.entry((switch.id, switch.since.started));

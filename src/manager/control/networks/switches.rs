@@ -121,15 +121,15 @@ impl Networks {
         let (mut in_progress, mut rewriting) = (FuturesUnordered::new(), FuturesUnordered::new());
         let retry = |network| {
             let again = clock::deadline(RETRY_DELAY);
-            term.queue.add_at(Key::Network(network), again);
+            term.reconciler.queue.add_at(Key::Network(network), again);
         };
         // The wait for due networks is not restarted when something else ends.
-        let mut next = Box::pin(term.switches.next());
+        let mut next = Box::pin(term.networks.switches.next());
         loop {
             tokio::select! {
                 biased;
                 due = &mut next => {
-                    next = Box::pin(term.switches.next());
+                    next = Box::pin(term.networks.switches.next());
                     let mut round = Round::default();
                     for id in self.known_networks(&term, &mut round, &due) {
                         for mut one in self.core.view(|view| round.updates(view, id)) {
@@ -137,16 +137,16 @@ impl Networks {
                             let revision = one.configuration.revision.max(first_revision);
                             if let Some(revision) = updates.begin(one.switch, one.content, revision) {
                                 one.configuration.revision = revision;
-                                term.switches.begin(id);
+                                term.networks.switches.begin(id);
                                 in_progress.push(self.update_switch(host, one));
                             }
                         }
                         for one in self.rewrites(&term, &mut round, id) {
-                            term.switches.begin(id);
+                            term.networks.switches.begin(id);
                             rewriting.push(self.rewrite(one, &permits));
                         }
                     }
-                    due.into_iter().for_each(|network| term.switches.end(network));
+                    due.into_iter().for_each(|network| term.networks.switches.end(network));
                     self.core.view(|view| updates.retain(|switch| view.inventory.switches.contains(switch)));
                 }
                 Some((one, known)) = in_progress.next() => {
@@ -154,20 +154,20 @@ impl Networks {
                     let is_ahead = known.is_some_and(|it| it.revision > one.configuration.revision);
                     match updates.end(one.switch, known) {
                         Next::Idle => {}
-                        Next::SendAgain => term.switches.add(one.network),
-                        Next::RetryLater if is_ahead => term.switches.add(one.network),
+                        Next::SendAgain => term.networks.switches.add(one.network),
+                        Next::RetryLater if is_ahead => term.networks.switches.add(one.network),
                         Next::RetryLater => retry(one.network),
                     }
-                    term.switches.end(one.network);
+                    term.networks.switches.end(one.network);
                 }
                 Some((one, has_succeeded)) = rewriting.next() => {
-                    term.switches.redirects.lock().end(one.network, one.container, has_succeeded);
+                    term.networks.switches.redirects.lock().end(one.network, one.container, has_succeeded);
                     match has_succeeded {
                         // The target may have changed meanwhile.
-                        true => term.switches.add(one.network),
+                        true => term.networks.switches.add(one.network),
                         false => retry(one.network),
                     }
-                    term.switches.end(one.network);
+                    term.networks.switches.end(one.network);
                 }
             }
         }
@@ -185,12 +185,22 @@ impl Networks {
             .chain(&now.overlay_memberships);
         let networks: Vec<_> = memberships.map(|membership| membership.network).collect();
         let term = self.core.term();
-        let _ = tokio::time::timeout(NAMES_TIMEOUT, term.switches.until_updated(&networks)).await;
+        let _ = tokio::time::timeout(
+            NAMES_TIMEOUT,
+            term.networks.switches.until_updated(&networks),
+        )
+        .await;
     }
 
     /// Returns the containers that could not be pointed at a network's switches. Only the leader knows them.
     pub fn failed_redirects(&self, network: NetworkId) -> Vec<ContainerId> {
-        self.core.term().switches.redirects.lock().failed(network)
+        self.core
+            .term()
+            .networks
+            .switches
+            .redirects
+            .lock()
+            .failed(network)
     }
 
     /// Returns the networks of a round. Requeues those of which some containers are not known yet.
@@ -205,7 +215,7 @@ impl Networks {
             let is_known = self.core.view(|view| round.is_known(view, *id));
             if !is_known {
                 let again = clock::deadline(POLL_INTERVAL);
-                term.queue.add_at(Key::Network(*id), again);
+                term.reconciler.queue.add_at(Key::Network(*id), again);
             }
             is_known
         });
@@ -214,18 +224,22 @@ impl Networks {
 
     /// Returns the rewrites that begin now for a network.
     fn rewrites(&self, term: &Term, round: &mut Round, network: NetworkId) -> Vec<Rewrite> {
-        let redirected = term.switches.redirects.lock().of(network);
+        let redirected = term.networks.switches.redirects.lock().of(network);
         let targets = self
             .core
             .view(|view| round.redirects(view, network, redirected));
         let rewrite = |(container, target): (ContainerId, Option<Target>)| {
             let Some(target) = target else {
-                term.switches.redirects.lock().forget(network, container);
+                term.networks
+                    .switches
+                    .redirects
+                    .lock()
+                    .forget(network, container);
                 return None;
             };
             let node = self.core.fleet.inventory.get(&container)?.host.id;
             let host = self.core.fleet.host(&node).filter(|host| host.is_up())?;
-            let mut redirects = term.switches.redirects.lock();
+            let mut redirects = term.networks.switches.redirects.lock();
             let is_due = redirects.begin(network, container, &target);
             is_due.then_some(Rewrite {
                 network,

@@ -286,7 +286,7 @@ impl Nodes {
             overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))
         });
         let networks: Vec<_> = networks.map(|network| network.id).collect();
-        term.switches.until_updated(&networks).await;
+        term.networks.switches.until_updated(&networks).await;
         if cluster.services().next().is_some() {
             term.agents.until_updated().await;
         }

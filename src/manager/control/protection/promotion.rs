@@ -326,7 +326,7 @@ impl Protector {
             let is_busy = group
                 .containers
                 .iter()
-                .any(|it| term.busy.contains(&it.request));
+                .any(|it| term.containers.busy.contains(&it.request));
             let departures = Departures {
                 leaving: vec![group.containers],
                 ..Departures::default()

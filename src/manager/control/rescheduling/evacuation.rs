@@ -90,7 +90,7 @@ impl Rescheduler {
             // An earlier decision may have depended on a command that failed.
             stays = None;
             let mut departures = self.core.schedule_on(term, cluster, |scheduler, view| {
-                let is_busy = |request| term.busy.contains(&request);
+                let is_busy = |request| term.containers.busy.contains(&request);
                 let all = scheduler.departures(view, &plan);
                 all.map(|all| all.ready(view, node, because, &before, is_busy))
             })?;

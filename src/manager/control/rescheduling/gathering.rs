@@ -45,7 +45,7 @@ impl Rescheduler {
         let mut separated = self.core.schedule_on(term, &cluster, |scheduler, view| {
             scheduler.separated(view, wanted)
         });
-        separated.retain(|request, _| !term.busy.contains(request));
+        separated.retain(|request, _| !term.containers.busy.contains(request));
         separated
     }
 
@@ -78,7 +78,7 @@ impl Rescheduler {
                     let mut separated = scheduler.separated(view, wanted);
                     separated.retain(|request, _| {
                         let versions = unchanged.get(request).zip(cluster.placement(*request));
-                        !term.busy.contains(request)
+                        !term.containers.busy.contains(request)
                             && versions
                                 .is_some_and(|(old, new)| old.create_spec_id == new.create_spec_id)
                     });

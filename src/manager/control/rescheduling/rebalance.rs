@@ -85,7 +85,8 @@ impl Rescheduler {
                     let placement = view.cluster.placement(one);
                     placement.is_some_and(|placement| placement.lacks_create_spec())
                 };
-                let is_busy = |one: &RequestId| term.busy.contains(one) || is_outdated(*one);
+                let is_busy =
+                    |one: &RequestId| term.containers.busy.contains(one) || is_outdated(*one);
                 let departures = first_moves(view, &mut planned, is_busy);
                 (rebalance_report(view, &planned, quiet_period), departures)
             });

@@ -65,7 +65,7 @@ impl Rescheduler {
             .create_spec(request)
             .await
             .map_err(Error::from);
-        let is_unanswered = term.unanswered.lock().contains(&request);
+        let is_unanswered = term.containers.unanswered.lock().contains(&request);
         let (spec, outcome) = match spec.and_then(|spec| spec.ok_or_else(unknown)) {
             Ok(spec) if is_unanswered => {
                 let again = RequestId::from_bytes(clock::random_bytes());
@@ -169,7 +169,8 @@ impl Rescheduler {
         );
         let (job, next) = (Job::Recreate(request), Job::Recreate(again));
         let now = clock::instant();
-        term.attempts
+        term.reconciler
+            .attempts
             .lock()
             .replace(placement.node, &job, next, now);
         self.renew_request(term, request, again, spec).await
@@ -196,9 +197,9 @@ impl Rescheduler {
             },
             blobs: vec![blob],
         };
-        term.unanswered.lock().insert(request);
+        term.containers.unanswered.lock().insert(request);
         term.log.commit(proposal).await?;
-        term.unanswered.lock().remove(&request);
+        term.containers.unanswered.lock().remove(&request);
         Ok(())
     }
 
@@ -510,7 +511,7 @@ impl Rescheduler {
             placement.is_none_or(|placement| placement.restarts.is_stopped)
         };
         let _busy = term.busy_with(request);
-        let _starting = term.starting.mark(request);
+        let _starting = term.containers.starting.mark(request);
         if !is_stopped() {
             self.start_container(term, host, id).await?;
         }

@@ -12,9 +12,12 @@ mod task_containers;
 mod task_files;
 mod task_placement;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use flotilla_model::{ServiceId, TaskId};
 use flotilla_runtime::KeyedLock;
+use parking_lot::Mutex;
 
 use crate::{Containers, Core, Images, LocalIngress, Volumes};
 
@@ -29,6 +32,15 @@ pub struct Services {
     /// Cached reasons why tasks are pending.
     pending_reasons: task_placement::Reasons,
     ingress: Arc<dyn LocalIngress>,
+}
+
+/// The services' part of a term.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceState {
+    /// The tasks for which no node had capacity when they were last tried.
+    pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
+    /// The latest pull of each tag that services use.
+    pub(crate) tag_pulls: tag_pulls::TagPulls,
 }
 
 impl Services {

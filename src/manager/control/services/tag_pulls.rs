@@ -122,6 +122,7 @@ impl Services {
         let owner = service.spec.registry_auth.as_ref().map(|_| service.id);
         let began = cluster.now().max(task.created_at);
         let mut pull = term
+            .services
             .tag_pulls
             .for_task((tag.clone(), owner), need, began, || {
                 self.spawn_pull(Arc::clone(service), tag.clone(), image.holders.clone())

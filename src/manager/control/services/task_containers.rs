@@ -85,7 +85,10 @@ impl Services {
         self.core
             .until_view(|_| vec![Key::Container(id)], |view| !is_taking(view))
             .await;
-        term.switches.until_updated(&overlay_memberships).await;
+        term.networks
+            .switches
+            .until_updated(&overlay_memberships)
+            .await;
     }
 
     /// Removes a task's container and its anonymous volumes.

@@ -70,7 +70,7 @@ impl From<Error> for NotPlaced {
 impl Term {
     /// Records the tasks of a service that fit on no node. Returns true if any is new.
     fn set_unschedulable(&self, service: ServiceId, tasks: BTreeSet<TaskId>) -> bool {
-        let mut all = self.unschedulable.lock();
+        let mut all = self.services.unschedulable.lock();
         let before = all.remove(&service).unwrap_or_default();
         let has_new_tasks = !tasks.is_subset(&before);
         if !tasks.is_empty() {

@@ -511,7 +511,7 @@ impl Rescheduler {
             }
             // A container that is being removed would be recreated.
             let mut leaving = departure.containers.iter();
-            if leaving.any(|one| term.busy.contains(&one.request)) {
+            if leaving.any(|one| term.containers.busy.contains(&one.request)) {
                 let busy = "one of the containers is being changed";
                 return Err(Error::Conflict(busy.to_owned()));
             }
@@ -530,13 +530,15 @@ impl Rescheduler {
         let changing = || {
             let cluster = self.core.cluster();
             let mut there = cluster.placements_on(moving.from).map(|it| it.request);
-            there.find(|request| term.busy.contains(request) && is_affected(&cluster, *request))
+            there.find(|request| {
+                term.containers.busy.contains(request) && is_affected(&cluster, *request)
+            })
         };
         while let Some(request) = changing() {
             let unaffected = self
                 .core
                 .until_state(|cluster| !is_affected(cluster, request));
-            either(term.busy.until_unmarked(&request), unaffected).await;
+            either(term.containers.busy.until_unmarked(&request), unaffected).await;
         }
     }
 
