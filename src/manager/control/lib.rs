@@ -6,6 +6,7 @@
 //!
 //! | directory | component | responsibility |
 //! | --- | --- | --- |
+//! | `background/` | [`Background`] | the driver of background tasks |
 //! | `leader/` | [`Core`] | the log, the current term, views, peers and the CA |
 //! | `nodes/` | [`Nodes`] | registration and failure detection |
 //! | `images/` | [`Images`] | tags and image transfers |
@@ -25,6 +26,7 @@
 
 mod agents;
 mod autoscaling;
+mod background;
 mod cleanup;
 mod containers;
 mod disks;
@@ -48,6 +50,7 @@ pub use crate::agents::Agents;
 pub use crate::agents::socket_links::SocketClient;
 pub use crate::autoscaling::Autoscaler;
 pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};
+pub use crate::background::Background;
 pub use crate::cleanup::Cleanup;
 pub use crate::containers::Containers;
 pub use crate::containers::create::Created;

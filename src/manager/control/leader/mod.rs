@@ -43,7 +43,7 @@ use crate::job_error::JobError;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::metrics::Metrics;
-use crate::{Error, ForeignPorts};
+use crate::{Background, Error, ForeignPorts};
 
 /// The number of nodes that [`Core::view_in_batches`] reads at a time.
 const NODES_PER_BATCH: usize = 50;
@@ -83,6 +83,8 @@ pub struct Core {
     /// Host ports that the scheduler must not allocate.
     pub(crate) foreign_ports: Arc<dyn ForeignPorts>,
     pub(crate) tasks: Tasks,
+    /// Runs and lists the background tasks.
+    pub background: Background,
     /// When this manager started, on the monotonic clock.
     pub(crate) began: std::time::Instant,
     leader_clock: Mutex<flotilla_planner::clocks::LeaderClock>,
@@ -115,6 +117,7 @@ impl Core {
             is_monitoring: AtomicBool::new(false),
             foreign_ports,
             tasks,
+            background: Background::default(),
             began: clock::instant(),
             leader_clock: Mutex::default(),
         };

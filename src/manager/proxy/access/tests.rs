@@ -69,7 +69,7 @@ const OWN: [(&str, &str); 7] = [
     ),
     (
         "",
-        "GET unknown, GET audit, GET backup, GET certificates, POST certificates, DELETE certificates/x, POST nodes, \
+        "GET unknown, GET audit, GET background-tasks, GET backup, GET certificates, POST certificates, DELETE certificates/x, POST nodes, \
          DELETE nodes/x, POST nodes/x/endpoint, POST nodes/x/confirm-lost, POST rebalance, POST settings, \
          POST volumes/x/move, DELETE volumes/x/move, POST volumes/x/protect, POST volumes/x/backup, \
          POST volumes/x/restore, POST volumes/x/promote, GET repository, POST repository, DELETE repository, \

@@ -56,6 +56,8 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
             Action::change("config.rotate", Deploy, name).resolved_like(ConfigInspect)
         }
         O::Audit => Action::read("audit.read", Administer, none),
+        // An error may name any object.
+        O::BackgroundTasks => Action::read("background_task.list", Administer, none),
         O::Certificates => Action::read("certificate.list", Administer, none),
         O::Protection(P::Repository) => Action::read("repository.inspect", Administer, none),
         O::Add => change("node.add", none).naming("Name"),

@@ -173,6 +173,7 @@ async fn perform(
         }
         Operation::Settings => monitoring::settings(proxy, &caller),
         Operation::Alerts => monitoring::alerts(proxy),
+        Operation::BackgroundTasks => reply::ok_json(&proxy.manager.core.background.list()),
         Operation::Disks => monitoring::disks(proxy),
         Operation::CollectImages => {
             monitoring::collect_images(proxy, requests::read_json(body)?).await

@@ -54,6 +54,7 @@ pub(super) enum Operation {
     RemoveUser(String),
     Audit,
     Alerts,
+    BackgroundTasks,
     Disks,
     CollectImages,
 }
@@ -99,6 +100,7 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
         ("POST", admin_api::OWNERS) => return Some(Operation::SetOwner),
         ("GET", admin_api::AUDIT) => return Some(Operation::Audit),
         ("GET", admin_api::ALERTS) => return Some(Operation::Alerts),
+        ("GET", admin_api::BACKGROUND_TASKS) => return Some(Operation::BackgroundTasks),
         ("GET", admin_api::DISKS) => return Some(Operation::Disks),
         ("POST", admin_api::IMAGE_GC) => return Some(Operation::CollectImages),
         _ => {}

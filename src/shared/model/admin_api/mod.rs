@@ -7,6 +7,7 @@
 
 mod alerts;
 mod audit;
+mod background;
 mod certificates;
 mod decisions;
 mod disks;
@@ -31,6 +32,7 @@ mod volumes;
 
 pub use alerts::{ALERTS, Alert, Alerts};
 pub use audit::{AUDIT, AuditEntry, AuditLog, DetailedAuditEntry, DetailedAuditLog, Verdict};
+pub use background::{BACKGROUND_TASKS, BackgroundFailure, BackgroundTask};
 pub use certificates::{
     Certificate, CertificateRequest, CertificateWithRole, ClientCertificateRequest,
     SignedCertificate, SignedCertificateWithRole,

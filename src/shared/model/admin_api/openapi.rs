@@ -140,6 +140,13 @@ fn nodes(api: &mut Api) {
 fn monitoring(api: &mut Api) {
     api.operation("get", ALERTS, "listAlerts", "List the active alerts")
         .json::<Alerts>(200, "The alerts.");
+    api.operation(
+        "get",
+        BACKGROUND_TASKS,
+        "listBackgroundTasks",
+        "List the leader's background tasks",
+    )
+    .json::<Vec<BackgroundTask>>(200, "The tasks by name.");
     api.operation("get", DISKS, "listDisks", "List the disks of nodes")
         .json::<Vec<NodeDisks>>(200, "The nodes by name.");
     api.operation("post", IMAGE_GC, "collectImages", "Remove unused images")
