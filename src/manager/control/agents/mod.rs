@@ -29,8 +29,9 @@ use flotilla_runtime::KeyedLock;
 use parking_lot::Mutex;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
+use crate::background::Periodic;
 use crate::leader::RELAY_KEY;
-use crate::{Autoscaler, Core};
+use crate::{Autoscaler, Core, Error};
 
 pub(crate) use self::sync::remove_all;
 
@@ -82,19 +83,6 @@ impl Agents {
         all
     }
 
-    /// Keeps the warnings up to date until the manager stops.
-    pub(crate) async fn watch(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(self.interval(CHECK_INTERVAL)).await;
-            let nodes = self.core.cluster().nodes().map(|node| node.id).collect();
-            let reports = queries::newest_reports(&self.core, Kind::Ingress, nodes).await;
-            let found = self
-                .core
-                .view(|view| problems::ingress_warnings(view, &reports));
-            *self.warnings.lock() = found;
-        }
-    }
-
     /// Returns the public key that belongs to [`Core::relay_seed`] in a generation.
     fn relay_key(&self, generation: usize) -> Option<PublicKey> {
         let seed = self.core.seal.of_generation(generation)?.derive(RELAY_KEY);
@@ -105,5 +93,25 @@ impl Agents {
     /// Stretches a polling interval beyond 50 nodes, so that the rate of requests stays the same.
     fn interval(&self, base: Duration) -> Duration {
         base.mul_f64((self.core.fleet.hosts().len() as f64 / 50.0).max(1.0))
+    }
+}
+
+/// The background task that keeps the warnings about ingress agents up to date.
+pub(crate) struct IngressChecks<'a>(pub(crate) &'a Agents);
+
+impl Periodic for IngressChecks<'_> {
+    const NAME: &'static str = "ingress-checks";
+
+    fn pause(&self) -> Duration {
+        self.0.interval(CHECK_INTERVAL)
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let core = &self.0.core;
+        let nodes = core.cluster().nodes().map(|node| node.id).collect();
+        let reports = queries::newest_reports(core, Kind::Ingress, nodes).await;
+        let warnings = core.view(|view| problems::ingress_warnings(view, &reports));
+        *self.0.warnings.lock() = warnings;
+        Ok(())
     }
 }

@@ -27,6 +27,8 @@ use super::sync::Target;
 use crate::Error;
 use crate::leader::term::Term;
 
+/// The name in the list of background tasks.
+const TASK_NAME: &str = "agents";
 /// How long changes are batched.
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
 /// Planning takes at most one part in this many of the time.
@@ -73,6 +75,7 @@ struct Rounds<'a> {
 impl Agents {
     /// Maintains the agents until the term ends.
     pub(crate) async fn maintain(self: Arc<Self>, term: Arc<Term>) {
+        self.core.background.register(TASK_NAME);
         let mut rounds = Rounds {
             agents: &self,
             term: &term,
@@ -312,6 +315,7 @@ impl Rounds<'_> {
                     return Ended::Sync(key, Ok(true));
                 };
                 let synced = agents.sync(term, &host, &target).await;
+                agents.core.background.record(TASK_NAME, now, &synced);
                 if let Err(error) = &synced {
                     tracing::warn!(kind = %key.0, node = %host.info.name, %error, "failed to reconcile an agent");
                 }

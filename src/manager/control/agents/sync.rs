@@ -194,7 +194,15 @@ impl Agents {
             }
             self.wake(report);
         }
+        let is_keeper = known
+            .report
+            .as_deref()
+            .and_then(Status::of_keeper)
+            .is_some();
         term.agents.known.lock().insert(agent, known);
+        if is_keeper {
+            term.agents.keeper_reports.send_replace(());
+        }
         Ok(confirmed)
     }
 

@@ -17,6 +17,7 @@ use flotilla_planner::overlay::protocol::ingress::ShortId;
 use flotilla_planner::protection::Statuses;
 use flotilla_planner::routing::port_id;
 use flotilla_planner::view::View;
+use flotilla_runtime::wait::next;
 use parking_lot::Mutex;
 use raft_store::watch;
 
@@ -31,6 +32,8 @@ pub(crate) struct AgentTracker {
     pub(super) requested: watch::Sender<u64>,
     /// The number up to which requests are served.
     pub(super) completed: watch::Sender<u64>,
+    /// Signals each report of a keeper.
+    pub(super) keeper_reports: watch::Sender<()>,
     /// True if the next round queries every ingress.
     pub(super) needs_reports: AtomicBool,
     /// The socket agents to which a task keeps a link.
@@ -57,6 +60,7 @@ impl Default for AgentTracker {
             jobs: Mutex::default(),
             requested: watch::Sender::new(0),
             completed: watch::Sender::new(0),
+            keeper_reports: watch::Sender::new(()),
             needs_reports: AtomicBool::new(false),
             links: InProgress::default(),
             socket_syncs: InProgress::default(),
@@ -80,6 +84,11 @@ impl AgentTracker {
     pub(crate) async fn until_keys_exchanged(&self) {
         self.until_updated().await;
         self.until_updated().await;
+    }
+
+    /// Returns a signal for the next report of any keeper.
+    pub(crate) fn next_keeper_report(&self) -> impl Future<Output = ()> + use<> {
+        next(self.keeper_reports.subscribe())
     }
 
     /// Waits for fresh reports.

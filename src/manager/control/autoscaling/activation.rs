@@ -80,6 +80,7 @@ impl Autoscaler {
             why: "a client has connected".to_owned(),
             capacity_limit: None,
         };
-        self.grant(&self.core.term(), &mut [recommendation]).await;
+        // After a failure, the waiting client calls again.
+        let _ = self.grant(&self.core.term(), &mut [recommendation]).await;
     }
 }

@@ -13,6 +13,7 @@ mod load;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{RequestId, Service, ServiceId};
@@ -27,9 +28,10 @@ use flotilla_state::Command;
 use parking_lot::Mutex;
 
 use self::load::Meter;
+use crate::background::Periodic;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Core, InProgress, LocalIngress, Services};
+use crate::{Core, Error, InProgress, LocalIngress, Services};
 
 pub use self::load::TRAFFIC_PATH;
 pub use crate::autoscaling::activation::WAKE_PATH;
@@ -52,6 +54,60 @@ pub struct Autoscaler {
     pub(crate) node_traffic: Mutex<NodeTraffic>,
     /// Services that are being scaled up from zero.
     waking: InProgress<ServiceId>,
+}
+
+/// The background task that measures the services and scales them.
+pub(crate) struct Autoscaling<'a> {
+    autoscaler: &'a Autoscaler,
+    term: &'a Term,
+    services: BTreeMap<ServiceId, ScaledService>,
+    meter: Meter,
+}
+
+impl<'a> Autoscaling<'a> {
+    pub(crate) fn new(autoscaler: &'a Autoscaler, term: &'a Term) -> Self {
+        Self {
+            autoscaler,
+            term,
+            services: BTreeMap::new(),
+            meter: Meter::default(),
+        }
+    }
+}
+
+impl Periodic for Autoscaling<'_> {
+    const NAME: &'static str = "autoscaling";
+
+    fn pause(&self) -> Duration {
+        TICK
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let autoscaler = self.autoscaler;
+        self.services = autoscaler.watched(std::mem::take(&mut self.services));
+        let previous = std::mem::take(&mut self.meter);
+        if self
+            .services
+            .values()
+            .any(|service| service.spec.uses_traffic_metrics())
+        {
+            self.meter = autoscaler.count_clients(previous).await;
+        }
+        let mut recommendations = autoscaler.recommend_all(&mut self.services, &self.meter);
+        let outcome = autoscaler.grant(self.term, &mut recommendations).await;
+        for (service, recommendation) in self.services.values_mut().zip(&recommendations) {
+            if let Some(news) = service.conclude(recommendation) {
+                let subject = Subject::Service(recommendation.service.name.clone());
+                let entry = Entry::new(clock::now(), Kind::Scaling, &news);
+                autoscaler
+                    .core
+                    .record(entry.because(&recommendation.reason()).about([subject]));
+            }
+        }
+        *self.term.autoscaler.latest.lock() =
+            self.services.keys().copied().zip(recommendations).collect();
+        outcome
+    }
 }
 
 impl Autoscaler {
@@ -80,32 +136,6 @@ impl Autoscaler {
             scaling,
             recommendation,
         ))
-    }
-
-    /// Scales services until the term ends.
-    pub(crate) async fn autoscale(self: Arc<Self>, term: Arc<Term>) {
-        let (mut all, mut meter) = (BTreeMap::new(), Meter::default());
-        loop {
-            tokio::time::sleep(TICK).await;
-            all = self.watched(all);
-            let needs_traffic = all.values().any(|one| one.spec.uses_traffic_metrics());
-            meter = match needs_traffic {
-                true => self.count_clients(meter).await,
-                false => Meter::default(),
-            };
-            let mut recommendations = self.recommend_all(&mut all, &meter);
-            self.grant(&term, &mut recommendations).await;
-            for (one, recommendation) in all.values_mut().zip(&recommendations) {
-                if let Some(news) = one.conclude(recommendation) {
-                    let entry = Entry::new(clock::now(), Kind::Scaling, &news)
-                        .because(&recommendation.reason());
-                    self.core.record(
-                        entry.about([Subject::Service(recommendation.service.name.clone())]),
-                    );
-                }
-            }
-            *term.autoscaler.latest.lock() = all.keys().copied().zip(recommendations).collect();
-        }
     }
 
     /// Returns the currently autoscaled services, keeping their samples from `known`.
@@ -140,17 +170,30 @@ impl Autoscaler {
     }
 
     /// Commits each recommendation as far as capacity allows.
-    async fn grant(&self, term: &Term, recommendations: &mut [Recommendation]) {
+    async fn grant(
+        &self,
+        term: &Term,
+        recommendations: &mut [Recommendation],
+    ) -> Result<(), Error> {
         let _guard = term.autoscaler.lock.lock().await;
         self.limit_to_capacity(term, recommendations);
+        let mut outcome = Ok(());
         for recommendation in recommendations {
             if !recommendation.is_advice() && recommendation.granted != recommendation.replicas {
-                self.commit_recommendation(term, recommendation).await;
+                outcome = self
+                    .commit_recommendation(term, recommendation)
+                    .await
+                    .and(outcome);
             }
         }
+        outcome
     }
 
-    async fn commit_recommendation(&self, term: &Term, recommendation: &mut Recommendation) {
+    async fn commit_recommendation(
+        &self,
+        term: &Term,
+        recommendation: &mut Recommendation,
+    ) -> Result<(), Error> {
         let (service, why) = (&recommendation.service.name, recommendation.reason());
         let command = Command::ScaleService {
             service: recommendation.service.id,
@@ -165,11 +208,13 @@ impl Autoscaler {
             .await
         {
             Ok(_) => {
-                tracing::info!(%service, from = recommendation.replicas, to = recommendation.granted, why, "a service is scaled")
+                tracing::info!(%service, from = recommendation.replicas, to = recommendation.granted, why, "a service is scaled");
+                Ok(())
             }
             Err(error) => {
                 tracing::debug!(%service, %error, "failed to scale a service");
                 recommendation.granted = recommendation.replicas;
+                Err(error)
             }
         }
     }

@@ -14,9 +14,9 @@ use flotilla_model::NodeId;
 use flotilla_planner::disks::records;
 use flotilla_runtime::clock;
 use flotilla_state::monitoring::MonitoringStep;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 
+use crate::background::{Attempt, Attempts, Concurrent};
 use crate::{Core, Error, Images, Leadership};
 
 pub(crate) use check::remove_traces;
@@ -41,11 +41,99 @@ pub struct Disks {
     pruned: Mutex<BTreeSet<NodeId>>,
 }
 
-/// The outcome of one node's check.
-struct Checked {
-    node: NodeId,
+/// The background task that checks each node once per interval while this manager leads.
+struct DiskChecks<'a> {
+    disks: &'a Disks,
+    last: Mutex<BTreeMap<NodeId, LastCheck>>,
+    /// When old notes about images are dropped next.
+    next_expiry: Mutex<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct LastCheck {
+    ended: Instant,
     /// True if images were removed, so that the next check is due at once.
     is_collecting: bool,
+}
+
+impl Concurrent for DiskChecks<'_> {
+    const NAME: &'static str = "disk-checks";
+    const MAX_CONCURRENCY: usize = CONCURRENT_CHECKS;
+    type Work = NodeId;
+
+    fn changed(&self) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(POLL_INTERVAL)
+    }
+
+    fn due(&self) -> Vec<NodeId> {
+        let core = &self.disks.core;
+        let (cluster, hosts, now) = (core.cluster(), core.fleet.hosts(), clock::instant());
+        let setting = cluster.policy().monitoring.disk_check_interval;
+        let interval = setting
+            .unwrap_or_default()
+            .max(SPACING.mul_f64(hosts.len() as f64));
+        self.expire(interval);
+        if setting.is_none() || core.monitoring_term().is_none() {
+            return Vec::new();
+        }
+        let last = self.last.lock();
+        let is_due = |node: &NodeId| {
+            last.get(node)
+                .is_none_or(|check| check.is_collecting || now >= check.ended + interval)
+                && cluster.is_ready(*node)
+        };
+        let usable = hosts
+            .values()
+            .filter(|host| host.is_up() && host.is_synced());
+        let mut due: Vec<_> = usable.map(|host| host.info.id).filter(is_due).collect();
+        due.sort_by_key(|node| {
+            last.get(node)
+                .map(|check| (!check.is_collecting, check.ended))
+        });
+        due
+    }
+
+    async fn perform(&self, node: &NodeId) -> Result<(), Error> {
+        let Some(host) = self.disks.core.fleet.host(node) else {
+            return Ok(());
+        };
+        let was_collecting = self
+            .last
+            .lock()
+            .get(node)
+            .is_some_and(|check| check.is_collecting);
+        let outcome = Box::pin(self.disks.maintain_node(&host, was_collecting)).await;
+        if let Err(error) = &outcome {
+            tracing::debug!(node = %host.info.name, %error, "a disk check was not completed");
+        }
+        let check = LastCheck {
+            ended: clock::instant(),
+            is_collecting: matches!(outcome, Ok(true)),
+        };
+        self.last.lock().insert(*node, check);
+        outcome.map(drop)
+    }
+
+    /// [`Self::due`] applies the interval, so that a change of the setting takes effect at once.
+    fn delay(&self, _: &NodeId, _: &Result<(), Error>, _: &Attempt) -> Duration {
+        Duration::ZERO
+    }
+}
+
+impl DiskChecks<'_> {
+    /// From time to time, drops old notes about images and the checks of nodes that have left.
+    fn expire(&self, interval: Duration) {
+        let mut next_expiry = self.next_expiry.lock();
+        if clock::instant() < *next_expiry {
+            return;
+        }
+        *next_expiry = clock::deadline(NOTE_LIFETIME);
+        let core = &self.disks.core;
+        let before = clock::now().checked_sub(NOTE_LIFETIME + interval * 2);
+        core.image_notes.lock().expire(before.unwrap_or_default());
+        let hosts = core.fleet.hosts();
+        self.last.lock().retain(|node, _| hosts.contains_key(node));
+    }
 }
 
 impl Disks {
@@ -59,81 +147,27 @@ impl Disks {
         })
     }
 
-    /// Checks each node once per interval while this manager leads. Runs until it is cancelled.
+    /// Runs the checks until it is cancelled.
     pub(crate) async fn maintain(self: Arc<Self>) {
-        let mut last: BTreeMap<NodeId, (Instant, bool)> = BTreeMap::new();
-        let (mut running, mut checks) = (BTreeSet::new(), FuturesUnordered::new());
-        let mut next_expiry = clock::instant();
-        loop {
-            tokio::select! {
-                biased;
-                Some(Checked { node, is_collecting }) = checks.next() => {
-                    running.remove(&node);
-                    last.insert(node, (clock::instant(), is_collecting));
-                }
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
-            let (cluster, hosts, now) = (
-                self.core.cluster(),
-                self.core.fleet.hosts(),
-                clock::instant(),
-            );
-            let setting = cluster.policy().monitoring.disk_check_interval;
-            let interval = setting
-                .unwrap_or_default()
-                .max(SPACING.mul_f64(hosts.len() as f64));
-            if now >= next_expiry {
-                next_expiry = now + NOTE_LIFETIME;
-                let before = clock::now().checked_sub(NOTE_LIFETIME + interval * 2);
-                self.core
-                    .image_notes
-                    .lock()
-                    .expire(before.unwrap_or_default());
-                last.retain(|node, _| hosts.contains_key(node));
-            }
-            if setting.is_none() || self.core.monitoring_term().is_none() {
-                continue;
-            }
-            let is_due = |node: &NodeId| {
-                !running.contains(node)
-                    && last
-                        .get(node)
-                        .is_none_or(|(at, is_collecting)| *is_collecting || now >= *at + interval)
-                    && cluster.is_ready(*node)
-            };
-            let due = hosts
-                .values()
-                .filter(|it| is_due(&it.info.id) && it.is_up() && it.is_synced());
-            let mut due: Vec<_> = due.collect();
-            due.sort_by_key(|it| {
-                last.get(&it.info.id)
-                    .map(|(at, is_collecting)| (!is_collecting, *at))
-            });
-            for host in due.into_iter().take(CONCURRENT_CHECKS - running.len()) {
-                let was_collecting = last.get(&host.info.id).is_some_and(|(_, it)| *it);
-                running.insert(host.info.id);
-                checks.push(self.maintain_node(Arc::clone(host), was_collecting));
-            }
-        }
+        let checks = DiskChecks {
+            disks: &self,
+            last: Mutex::default(),
+            next_expiry: Mutex::new(clock::instant()),
+        };
+        self.core
+            .background
+            .drive(&checks, &Attempts::default())
+            .await;
     }
 
-    async fn maintain_node(&self, host: Arc<Host>, was_collecting: bool) -> Checked {
-        let work = async {
-            let Some(term) = self.core.monitoring_term() else {
-                return Ok(false);
-            };
-            self.update_records(&term, &host).await?;
-            self.check(&term, &host).await?;
-            self.collect_if_full(&host, was_collecting).await
+    /// Checks a node, and collects images if it is full. Returns true if images were removed.
+    async fn maintain_node(&self, host: &Arc<Host>, was_collecting: bool) -> Result<bool, Error> {
+        let Some(term) = self.core.monitoring_term() else {
+            return Ok(false);
         };
-        let is_collecting = Box::pin(work).await.unwrap_or_else(|error: Error| {
-            tracing::debug!(node = %host.info.name, %error, "a disk check was not completed");
-            false
-        });
-        Checked {
-            node: host.info.id,
-            is_collecting,
-        }
+        self.update_records(&term, host).await?;
+        self.check(&term, host).await?;
+        self.collect_if_full(host, was_collecting).await
     }
 
     async fn update_records(&self, term: &Leadership, host: &Host) -> Result<(), Error> {

@@ -23,6 +23,7 @@ use super::Files;
 use super::helper::{self, LABEL_PREFIX, TIMEOUT};
 use super::node_copies::has_running_user;
 use crate::Error;
+use crate::background::Periodic;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// How long an unused item is kept. It covers the time between an upload and its create, and a `down` followed by an `up`.
@@ -38,18 +39,37 @@ struct Cache {
     helpers: BTreeSet<String>,
 }
 
-impl Files {
-    /// Never returns.
-    pub(super) async fn collect(&self) {
-        let mut cache = Cache::default();
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            let before = std::mem::take(&mut cache);
-            self.collect_once(before, &mut cache).await;
+/// The background task that removes what is unused.
+pub(super) struct Collection<'a> {
+    files: &'a Files,
+    cache: Cache,
+}
+
+impl<'a> Collection<'a> {
+    pub(super) fn new(files: &'a Files) -> Self {
+        Self {
+            files,
+            cache: Cache::default(),
         }
     }
+}
 
-    async fn collect_once(&self, mut before: Cache, cache: &mut Cache) {
+impl Periodic for Collection<'_> {
+    const NAME: &'static str = "upload-collection";
+
+    fn pause(&self) -> Duration {
+        INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let before = std::mem::take(&mut self.cache);
+        self.files.collect(before, &mut self.cache).await
+    }
+}
+
+impl Files {
+    async fn collect(&self, mut before: Cache, cache: &mut Cache) -> Result<(), Error> {
+        let mut outcome = Ok(());
         let cluster = self.core.cluster();
         let (mut used, mut unreadable) = (Vec::new(), Vec::new());
         for placement in cluster.placements().filter(|it| it.if_lost.has_files) {
@@ -62,6 +82,7 @@ impl Files {
                     Err(error) => {
                         tracing::warn!(container = placement.name, %error, "failed to read which uploaded files a container uses");
                         unreadable.push(placement);
+                        outcome = Err(error);
                         continue;
                     }
                     Ok(mounts) => mounts,
@@ -71,7 +92,7 @@ impl Files {
                 .iter()
                 .filter(|it| it.storage == Storage::File && !it.is_read_only)
             {
-                log(self.watch_file(placement, mount, &before, cache).await);
+                outcome = log(self.watch_file(placement, mount, &before, cache).await).and(outcome);
             }
             used.extend(mounts.iter().map(|mount| (placement.node, mount.clone())));
             cache.mounts.insert(placement.request, mounts);
@@ -81,11 +102,11 @@ impl Files {
             .collect();
         for host in self.core.fleet.hosts().values().filter(|host| host.is_up()) {
             if with_data.contains(&host.info.id) || !host.volumes().copies.is_empty() {
-                log(self.remove_helpers(host, &before, cache).await);
+                outcome = log(self.remove_helpers(host, &before, cache).await).and(outcome);
             }
         }
         for (volume, node, _) in uploads::written_files(&cluster) {
-            log(self.forget_if_gone(node, volume).await);
+            outcome = log(self.forget_if_gone(node, volume).await).and(outcome);
         }
         let unused = self.core.view_of(&cluster, |view| {
             let mut unused = stored::unused(view, used.iter().map(|(node, mount)| (*node, mount)));
@@ -105,9 +126,10 @@ impl Files {
             // A locked item is in use.
             if due <= clock::instant() && self.locks.can_share(&item) {
                 let _lock = self.lock(item.clone()).await;
-                log(self.remove(&item).await);
+                outcome = log(self.remove(&item).await).and(outcome);
             }
         }
+        outcome
     }
 
     async fn remove(&self, item: &Item) -> Result<(), Error> {
@@ -225,8 +247,6 @@ impl Files {
 }
 
 /// The next pass tries again.
-fn log(outcome: Result<(), Error>) {
-    if let Err(error) = outcome {
-        tracing::warn!(%error, "failed to check or remove uploaded files");
-    }
+fn log(outcome: Result<(), Error>) -> Result<(), Error> {
+    outcome.inspect_err(|error| tracing::warn!(%error, "failed to check or remove uploaded files"))
 }

@@ -5,6 +5,7 @@ mod collection;
 mod data;
 mod helper;
 mod node_copies;
+mod replication;
 mod secrets;
 mod store;
 mod stream;
@@ -51,7 +52,13 @@ impl Files {
     /// Does the leader's background work. Never returns.
     pub(crate) async fn maintain(self: Arc<Self>) {
         self.expiry.lock().clear();
-        futures_util::future::join3(self.restore_secrets(), self.collect(), self.replicate()).await;
+        let background = &self.core.background;
+        futures_util::future::join3(
+            background.repeat(secrets::SecretRestoration::new(&self)),
+            background.repeat(collection::Collection::new(&self)),
+            background.repeat(replication::Replication(&self)),
+        )
+        .await;
     }
 
     /// Returns the error that asks a client for more information.

@@ -16,36 +16,72 @@ use flotilla_state::uploads;
 use super::Files;
 use super::helper::{SECRETS_DIRECTORY, TIMEOUT};
 use crate::Error;
+use crate::background::Periodic;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-impl Files {
-    /// Checks each exited container with a restart policy, once per run and engine start. Never returns.
-    pub(super) async fn restore_secrets(&self) {
-        let mut checked = BTreeSet::new();
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let (cluster, before) = (self.core.cluster(), std::mem::take(&mut checked));
-            if uploads::all(&cluster).next().is_none() && cluster.scoped_sockets().next().is_none()
-            {
-                continue;
-            }
-            for placement in cluster.placements() {
-                let Some((host, id)) = self.may_wait_for_secrets(placement) else {
-                    continue;
-                };
-                let key = (id, placement.run, host.networks().engine_started);
-                if !before.contains(&key)
-                    && let Err(error) = self.start_if_waiting(&host, id, placement).await
-                {
-                    tracing::warn!(name = placement.name, %error, "failed to restore a container's secrets");
-                    continue;
-                }
-                checked.insert(key);
-            }
+/// The background task that checks each exited container with a restart policy, once per run and engine start.
+pub(super) struct SecretRestoration<'a> {
+    files: &'a Files,
+    checked: BTreeSet<Check>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Check {
+    container: ContainerId,
+    run: u32,
+    engine_started: Option<i64>,
+}
+
+impl<'a> SecretRestoration<'a> {
+    pub(super) fn new(files: &'a Files) -> Self {
+        Self {
+            files,
+            checked: BTreeSet::new(),
         }
     }
+}
 
+impl Periodic for SecretRestoration<'_> {
+    const NAME: &'static str = "secret-restoration";
+
+    fn pause(&self) -> Duration {
+        POLL_INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let cluster = self.files.core.cluster();
+        let before = std::mem::take(&mut self.checked);
+        if uploads::all(&cluster).next().is_none() && cluster.scoped_sockets().next().is_none() {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
+        for placement in cluster.placements() {
+            let Some((host, container)) = self.files.may_wait_for_secrets(placement) else {
+                continue;
+            };
+            let check = Check {
+                container,
+                run: placement.run,
+                engine_started: host.networks().engine_started,
+            };
+            if !before.contains(&check)
+                && let Err(error) = self
+                    .files
+                    .start_if_waiting(&host, container, placement)
+                    .await
+            {
+                tracing::warn!(name = placement.name, %error, "failed to restore a container's secrets");
+                outcome = Err(error);
+                continue;
+            }
+            self.checked.insert(check);
+        }
+        outcome
+    }
+}
+
+impl Files {
     fn may_wait_for_secrets(&self, placement: &Placement) -> Option<(Arc<Host>, ContainerId)> {
         // The cluster restarts exclusive containers anyway.
         let policy = placement.if_lost;

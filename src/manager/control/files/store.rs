@@ -10,13 +10,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::files::{Content, Delta, Entry, MANAGER_MAX_BYTES, Manifest, Storage, Upload};
-use flotilla_model::{BlobId, Caller, Digest, NodeId, RequestId, TeamName};
-use flotilla_planner::files::stored::{self, COPIES, Item};
+use flotilla_model::{BlobId, Caller, Digest, RequestId, TeamName};
+use flotilla_planner::files::stored::{self, Item};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_state::uploads::{self, UploadStep};
@@ -38,8 +37,6 @@ use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 const CHUNK_BYTES: usize = 512 << 10;
 /// The average size that an entry of a manifest may have.
 const ENTRY_MAX_BYTES: u64 = 512;
-/// The interval at which large uploads are checked for missing copies.
-const REPLICATION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Supplies the data of files, in the order of their manifest.
 #[derive(Default)]
@@ -202,23 +199,10 @@ impl Files {
             self.commit(id, UploadStep::Store { chunks, nodes }, None)
                 .await?;
             tracing::info!(%id, totals.files, totals.bytes, "upload stored");
-            self.add_copy(id).await;
+            // The background task tries again after a failure.
+            let _ = self.add_copy(id).await;
             Ok(())
         })
-    }
-
-    /// Keeps each large upload on two nodes. Never returns.
-    pub(super) async fn replicate(&self) {
-        loop {
-            tokio::time::sleep(REPLICATION_INTERVAL).await;
-            for upload in uploads::all(&self.core.cluster()).filter(|it| it.is_large()) {
-                let item = Item::Upload(upload.id);
-                if !self.expiry.lock().contains_key(&item) {
-                    let _lock = self.locks.lock(item).await;
-                    self.add_copy(upload.id).await;
-                }
-            }
-        }
     }
 
     /// Opens an upload for reading.
@@ -273,47 +257,6 @@ impl Files {
             ..Proposal::new(request, caller, Command::StepUpload { upload, step })
         };
         self.core.term().log.commit(proposal).await.map(drop)
-    }
-
-    /// Copies a large upload to another node, if too few have it.
-    async fn add_copy(&self, id: Digest) {
-        let Some(upload) = self
-            .core
-            .view(|view| stored::available(view, id))
-            .filter(|it| it.is_large())
-        else {
-            return;
-        };
-        let (holders, candidates) = self.core.view(|view| {
-            (
-                stored::holders(view, &upload),
-                stored::storage_nodes(view, id, None),
-            )
-        });
-        for node in candidates {
-            if holders.len() >= COPIES || holders.contains(&node) {
-                continue;
-            }
-            let copying = async {
-                self.ensure_stored_on(node, id).await?;
-                let nodes: BTreeSet<NodeId> = &holders | &BTreeSet::from([node]);
-                self.commit(
-                    id,
-                    UploadStep::Store {
-                        chunks: upload.chunks.len(),
-                        nodes,
-                    },
-                    None,
-                )
-                .await
-            };
-            match copying.await {
-                Ok(()) => return,
-                Err(error) => {
-                    tracing::warn!(%id, %error, "failed to copy an upload to a second node")
-                }
-            }
-        }
     }
 
     /// Commits a manifest and, if there is a source, its files. Returns the number of chunks.

@@ -4,7 +4,7 @@ mod deferred_removal;
 mod import;
 mod import_archive;
 pub(crate) mod moved_tags;
-mod replication;
+pub(crate) mod replication;
 pub(crate) mod tags;
 pub(crate) mod transfer;
 

@@ -10,38 +10,50 @@ use flotilla_planner::scheduler;
 use flotilla_runtime::clock;
 
 use super::Images;
+use crate::Error;
+use crate::background::Periodic;
 
 /// The interval between checks. It also limits the bandwidth that replication uses.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Images {
-    /// Replicates images that exist on only one node, until the term ends.
-    pub(crate) async fn replicate(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let mut images = scheduler::ReschedulableImages::default();
-            self.core
-                .view_in_batches(|view, nodes| images.add(view, nodes))
-                .await;
-            for name in self.core.view(|view| images.references(view)) {
-                self.copy_if_needed(&name).await;
-            }
-        }
+/// The background task that replicates the images that exist on only one node.
+pub(crate) struct Replication<'a>(pub(crate) &'a Arc<Images>);
+
+impl Periodic for Replication<'_> {
+    const NAME: &'static str = "image-replication";
+
+    fn pause(&self) -> Duration {
+        POLL_INTERVAL
     }
 
-    async fn copy_if_needed(self: &Arc<Self>, name: &str) {
+    async fn run(&mut self) -> Result<(), Error> {
+        let core = &self.0.core;
+        let mut images = scheduler::ReschedulableImages::default();
+        core.view_in_batches(|view, nodes| images.add(view, nodes))
+            .await;
+        let mut outcome = Ok(());
+        for name in core.view(|view| images.references(view)) {
+            outcome = self.0.copy_if_needed(&name).await.and(outcome);
+        }
+        outcome
+    }
+}
+
+impl Images {
+    async fn copy_if_needed(self: &Arc<Self>, name: &str) -> Result<(), Error> {
         let Some(image) = self.core.image(name) else {
-            return;
+            return Ok(());
         };
         let holder = self
             .core
             .view(|view| scheduler::second_copy_target(view, name, &image));
         let Some(host) = holder.and_then(|holder| self.core.fleet.host(&holder)) else {
-            return;
+            return Ok(());
         };
         let began = clock::instant();
         let node = &host.info.name;
-        match self.ensure_image(name, &host, &self.core.as_caller()).await {
+        let copied = self.ensure_image(name, &host, &self.core.as_caller()).await;
+        match &copied {
             Ok(_) => tracing::info!(
                 image = name, %node,
                 "a second node has the image now, in case the first one is lost"
@@ -52,5 +64,6 @@ impl Images {
         }
         // A slow copy means that the network or a disk is busy.
         tokio::time::sleep(began.elapsed()).await;
+        copied.map(drop)
     }
 }

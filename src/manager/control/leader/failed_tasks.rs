@@ -1,17 +1,18 @@
 //! Copies the end of each failed task's log into the state, where it outlasts the container and its node.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::history::FailedTask;
-use flotilla_model::{ContainerId, Owner, Task};
+use flotilla_model::{ContainerId, Owner, Task, TaskId};
 use flotilla_planner::history::failed_tasks::{MAX_LINES, is_wanted, last_lines};
 use flotilla_runtime::clock;
 use flotilla_state::monitoring::MonitoringStep;
 use jiff::SignedDuration;
 
 use super::Core;
+use crate::Error;
+use crate::background::Periodic;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The logs per round, which bounds what a crash loop of many replicas adds to the Raft log.
@@ -20,33 +21,53 @@ const LOGS_PER_ROUND: usize = 4;
 const MAX_AGE: SignedDuration = SignedDuration::from_mins(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Core {
-    /// Copies the logs of new failures, newest first. Runs until it is cancelled.
-    pub(super) async fn keep_failed_logs(self: Arc<Self>) {
-        let mut tried = BTreeSet::new();
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let (cluster, now) = (self.cluster(), clock::now());
-            if self.monitoring_term().is_none() {
-                continue;
-            }
-            let recent = cluster
-                .tasks()
-                .filter(|it| now.duration_since(it.state_since) < MAX_AGE);
-            let mut failed: Vec<_> = recent.filter(|it| is_wanted(&cluster, it)).collect();
-            let ids: BTreeSet<_> = failed.iter().map(|it| it.id).collect();
-            tried.retain(|id| ids.contains(id));
-            failed.retain(|it| {
-                !tried.contains(&it.id) && it.node.is_some_and(|node| cluster.is_ready(node))
-            });
-            failed.sort_by_key(|it| std::cmp::Reverse(it.state_since));
-            for task in failed.into_iter().take(LOGS_PER_ROUND) {
-                tried.insert(task.id);
-                self.keep_log(task).await;
-            }
+/// The background task that copies the logs of new failures, newest first.
+pub(super) struct FailedTaskLogs<'a> {
+    core: &'a Core,
+    tried: BTreeSet<TaskId>,
+}
+
+impl<'a> FailedTaskLogs<'a> {
+    pub(super) fn new(core: &'a Core) -> Self {
+        Self {
+            core,
+            tried: BTreeSet::new(),
         }
     }
+}
 
+impl Periodic for FailedTaskLogs<'_> {
+    const NAME: &'static str = "failed-task-logs";
+
+    fn pause(&self) -> Duration {
+        POLL_INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let (cluster, now) = (self.core.cluster(), clock::now());
+        if self.core.monitoring_term().is_none() {
+            return Ok(());
+        }
+        let recent = cluster
+            .tasks()
+            .filter(|task| now.duration_since(task.state_since) < MAX_AGE);
+        let mut failed: Vec<_> = recent.filter(|task| is_wanted(&cluster, task)).collect();
+        let ids: BTreeSet<_> = failed.iter().map(|task| task.id).collect();
+        self.tried.retain(|id| ids.contains(id));
+        failed.retain(|task| {
+            !self.tried.contains(&task.id) && task.node.is_some_and(|node| cluster.is_ready(node))
+        });
+        failed.sort_by_key(|task| std::cmp::Reverse(task.state_since));
+        let mut outcome = Ok(());
+        for task in failed.into_iter().take(LOGS_PER_ROUND) {
+            self.tried.insert(task.id);
+            outcome = self.core.keep_log(task).await.and(outcome);
+        }
+        outcome
+    }
+}
+
+impl Core {
     /// Copies the log of a container that is about to be removed, if its task has failed.
     pub(crate) async fn keep_log_of(&self, container: ContainerId) {
         let cluster = self.cluster();
@@ -55,18 +76,19 @@ impl Core {
             && let Some(task) = cluster.task(*service, *task)
             && clock::now().duration_since(task.state_since) < MAX_AGE
         {
-            Box::pin(self.keep_log(task)).await;
+            // A log that cannot be read must not prevent the removal.
+            let _ = Box::pin(self.keep_log(task)).await;
         }
     }
 
-    async fn keep_log(&self, task: &Task) {
+    async fn keep_log(&self, task: &Task) -> Result<(), Error> {
         let container = self.view(|view| view.container_of_task(task).cloned());
         let container = container.filter(|_| is_wanted(&self.cluster(), task));
         let Some((container, term)) = container.zip(self.monitoring_term()) else {
-            return;
+            return Ok(());
         };
         let Some(host) = self.fleet.host(&container.host.id) else {
-            return;
+            return Ok(());
         };
         let read = async {
             match host.container_log(&container.id, MAX_LINES).await {
@@ -89,8 +111,8 @@ impl Core {
             }
             Err(error) => Err(error.into()),
         };
-        if let Err(error) = kept {
-            tracing::debug!(task = %task.id, %error, "failed to keep a task's log");
-        }
+        kept.inspect_err(
+            |error| tracing::debug!(task = %task.id, %error, "failed to keep a task's log"),
+        )
     }
 }

@@ -18,6 +18,7 @@ use flotilla_state::monitoring::MonitoringStep;
 use futures_util::future::BoxFuture;
 
 use super::Core;
+use crate::background::Periodic;
 use crate::{Error, Leader};
 
 /// The interval between batches.
@@ -41,6 +42,21 @@ struct Batch {
     id: RequestId,
     entries: Vec<Entry>,
     decisions: Vec<StoredDecision>,
+}
+
+/// The background task that commits the batches.
+pub(super) struct HistoryBatches<'a>(pub(super) &'a Core);
+
+impl Periodic for HistoryBatches<'_> {
+    const NAME: &'static str = "history";
+
+    fn pause(&self) -> Duration {
+        BATCH_INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        self.0.store_history().await
+    }
 }
 
 impl Core {
@@ -97,19 +113,12 @@ impl Core {
         })
     }
 
-    /// Commits a batch every second. Runs until it is cancelled.
-    pub(super) async fn keep_history(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(BATCH_INTERVAL).await;
-            self.store_history().await;
-        }
-    }
-
     /// Commits the new entries and decisions, if this manager is the leader.
-    pub fn store_history(&self) -> BoxFuture<'_, ()> {
+    pub fn store_history(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let Some(term) = self.monitoring_term() else {
-                return self.hold_history();
+                self.hold_history();
+                return Ok(());
             };
             let decisions = match self.has_open_batch() {
                 true => Vec::new(),
@@ -126,17 +135,17 @@ impl Core {
                 decisions,
             }) = self.next_batch(decisions)
             else {
-                return;
+                return Ok(());
             };
             let step = MonitoringStep::Record {
                 batch: id,
                 entries,
                 decisions,
             };
-            match self.step_monitoring(&term, step).await {
-                Ok(()) => drop(self.history.lock().batch.take_if(|it| it.id == id)),
-                Err(error) => tracing::debug!(%error, "failed to store the history"),
-            }
+            let stored = self.step_monitoring(&term, step).await;
+            stored.inspect_err(|error| tracing::debug!(%error, "failed to store the history"))?;
+            self.history.lock().batch.take_if(|batch| batch.id == id);
+            Ok(())
         })
     }
 

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use flotilla_model::NodeId;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::either;
 use flotilla_state::monitoring::MonitoringStep;
 use flotilla_state::{Command, MONITORING};
 use futures_util::future::BoxFuture;
 use tracing::info_span;
 
 use super::Core;
+use super::failed_tasks::FailedTaskLogs;
+use super::history::HistoryBatches;
 use super::leadership::Leadership;
 use crate::{Error, Leader, Manager};
 
@@ -25,8 +28,11 @@ impl Manager {
         let (core, tasks) = (|| Arc::clone(&self.core), &self.core.tasks);
         self.core.is_monitoring.store(true, Ordering::Relaxed);
         tasks.spawn_until_stopped(info_span!("history"), core().derive_history());
-        tasks.spawn_until_stopped(info_span!("history"), core().keep_history());
-        tasks.spawn_until_stopped(info_span!("failed tasks"), core().keep_failed_logs());
+        let core = core();
+        tasks.spawn_until_stopped(info_span!("history"), async move {
+            let history = core.background.repeat(HistoryBatches(&core));
+            either(history, core.background.repeat(FailedTaskLogs::new(&core))).await;
+        });
         tasks.spawn_until_stopped(info_span!("disks"), Arc::clone(&self.disks).maintain());
     }
 }

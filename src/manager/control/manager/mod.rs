@@ -9,16 +9,23 @@ use std::sync::Arc;
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view::{Settings, View};
+use flotilla_runtime::wait::either;
 use flotilla_state::Cluster;
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raft_store::watch;
 use tracing::info_span;
 
 use crate::Files;
-use crate::agents::Agents;
+use crate::agents::{Agents, IngressChecks};
+use crate::autoscaling::Autoscaling;
+use crate::images::replication::Replication;
 use crate::leader::peers::Leader;
+use crate::leader::term::Term;
 use crate::metrics::Metrics;
+use crate::networks::health::OverlayChecks;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
+use crate::rescheduling::rebalance::AutoRebalance;
 use crate::{
     Autoscaler, Cleanup, Containers, Core, Disks, Images, LocalIngress, Networks, Nodes, Protector,
     Rescheduler, Services, StateSource, Volumes,
@@ -112,31 +119,37 @@ impl Manager {
     /// Begins a term of leadership. Ends the previous one.
     pub fn begin_term(self: &Arc<Self>) {
         let term = self.core.replace_term();
-        let reconciling = Arc::clone(self).reconcile(Arc::clone(&term), self.core.tasks.stopping());
-        let copying = Arc::clone(&self.images).replicate();
-        let configuring = Arc::clone(&self.networks).update_switches(Arc::clone(&term));
-        let balancing = Arc::clone(&self.rescheduler).auto_rebalance(Arc::clone(&term));
-        let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
-        let maintaining = Box::pin(Arc::clone(&self.files).maintain());
-        let protecting = Box::pin(Arc::clone(&self.protector).maintain(Arc::clone(&term)));
-        let mut over = term.tasks.stopping();
-        self.core.tasks.spawn(info_span!("term"), async move {
-            tokio::select! {
-                biased;
-                () = over.wait() => {}
-                () = reconciling => {}
-                () = copying => {}
-                () = configuring => {}
-                () = balancing => {}
-                () = scaling => {}
-                () = maintaining => {}
-                () = protecting => {}
-            }
-        });
+        let (manager, own_term) = (Arc::clone(self), Arc::clone(&term));
+        let work = async move { manager.work_during(&own_term).await };
+        let work = term.tasks.stopping().run(Box::pin(work)).map(drop);
+        self.core.tasks.spawn(info_span!("term"), work);
         let agents = Arc::clone(&self.agents).maintain(term);
         self.core
             .tasks
             .spawn_until_stopped(info_span!("agents"), agents);
+    }
+
+    /// Runs the reconciler and the leader's background tasks, until the manager stops.
+    async fn work_during(self: &Arc<Self>, term: &Arc<Term>) {
+        let background = &self.core.background;
+        let own_term = || Arc::clone(term);
+        tokio::select! {
+            biased;
+            () = Arc::clone(self).reconcile(own_term(), self.core.tasks.stopping()) => {}
+            () = background.repeat(Replication(&self.images)) => {}
+            () = Arc::clone(&self.networks).update_switches(own_term()) => {}
+            () = background.repeat(AutoRebalance::new(&self.rescheduler, term)) => {}
+            () = background.repeat(Autoscaling::new(&self.autoscaler, term)) => {}
+            () = Arc::clone(&self.files).maintain() => {}
+            () = self.protector.maintain(term) => {}
+        }
+    }
+
+    /// Runs the background tasks that followers need too, because every manager reports warnings to its clients.
+    async fn check_data_plane(self: Arc<Self>) {
+        let background = &self.core.background;
+        let overlays = background.repeat(OverlayChecks(&self.networks));
+        either(overlays, background.repeat(IngressChecks(&self.agents))).await;
     }
 
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
@@ -161,9 +174,10 @@ impl Manager {
             tasks.spawn_until_stopped(info_span!("clock"), Arc::clone(&self.core).follow_clock());
             let reading = Arc::clone(&self.core).follow_leaders_time();
             tasks.spawn_until_stopped(info_span!("leader's clock"), reading);
-            let watching = Arc::clone(&self.networks).watch_networks();
-            tasks.spawn_until_stopped(info_span!("networks"), watching);
-            tasks.spawn_until_stopped(info_span!("agents"), Arc::clone(&self.agents).watch());
+            tasks.spawn_until_stopped(
+                info_span!("data plane"),
+                Arc::clone(self).check_data_plane(),
+            );
             let hosts = self.core.fleet.hosts();
             let listed = hosts.values().filter(|host| host.is_up());
             let listed = listed.map(|host| host.until_synced());

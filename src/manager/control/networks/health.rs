@@ -23,6 +23,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::Networks;
 use crate::agents::queries::newest_reports;
+use crate::background::Periodic;
 
 /// The interval between rounds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -30,6 +31,35 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of switches queried concurrently.
 const MAX_CONCURRENCY: usize = 16;
+
+/// The background task that keeps the warnings about overlay networks up to date.
+pub(crate) struct OverlayChecks<'a>(pub(crate) &'a Networks);
+
+impl Periodic for OverlayChecks<'_> {
+    const NAME: &'static str = "overlay-checks";
+
+    fn pause(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), crate::Error> {
+        let mut found = Vec::new();
+        let networks: Vec<_> = self.0.core.cluster().networks().cloned().collect();
+        for network in networks {
+            let Some((check, blocked)) = self.0.query_switches(&network).await else {
+                continue;
+            };
+            if check.nodes.len() > 1 {
+                found.extend(warnings(&check));
+            }
+            if let Some(vni) = blocked {
+                self.0.renumber(&network, vni).await;
+            }
+        }
+        *self.0.warnings.lock() = found;
+        Ok(())
+    }
+}
 
 impl Networks {
     /// Queries all switches of a network. If they report no problem, `with_containers` also tests the paths between its
@@ -93,27 +123,6 @@ impl Networks {
     /// Returns one warning for each problem with an overlay network.
     pub fn network_warnings(&self) -> Vec<String> {
         self.warnings.lock().clone()
-    }
-
-    /// Keeps the warnings up to date until the manager stops.
-    pub(crate) async fn watch_networks(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let mut found = Vec::new();
-            let networks: Vec<_> = self.core.cluster().networks().cloned().collect();
-            for network in networks {
-                let Some((check, blocked)) = self.query_switches(&network).await else {
-                    continue;
-                };
-                if check.nodes.len() > 1 {
-                    found.extend(warnings(&check));
-                }
-                if let Some(vni) = blocked {
-                    self.renumber(&network, vni).await;
-                }
-            }
-            *self.warnings.lock() = found;
-        }
     }
 
     /// Replaces a blocked VNI if this manager is the leader. The next round retries a failure.

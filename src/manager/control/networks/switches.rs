@@ -30,6 +30,8 @@ use crate::networks::redirects::{Redirects, Target};
 use crate::networks::switch_round::{Round, Update};
 use crate::networks::switch_updates::{Known, Next, UpdateTracker};
 
+/// The name in the list of background tasks.
+const TASK_NAME: &str = "switches";
 /// How long changes are batched.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 /// Timeout for a switch to take its configuration.
@@ -114,6 +116,7 @@ struct Rewrite {
 impl Networks {
     /// Concurrently updates switches and points containers at them, until the term ends.
     pub(crate) async fn update_switches(self: Arc<Self>, term: Arc<Term>) {
+        self.core.background.register(TASK_NAME);
         let mut updates = UpdateTracker::default();
         // A configuration of an earlier term may still arrive, and the state's time does not advance without a commit.
         let first_revision = u64::try_from(clock::now().as_millisecond()).unwrap_or_default();
@@ -270,7 +273,10 @@ impl Networks {
             content: None,
         };
         let node = &host.info.name;
-        let known = match send_update(&host, &one).await {
+        let began = clock::instant();
+        let response = send_update(&host, &one).await;
+        self.core.background.record(TASK_NAME, began, &response);
+        let known = match response {
             Ok(ConfigResponse::Applied) => Some(Known {
                 revision,
                 content: Some(one.content),

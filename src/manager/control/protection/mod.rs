@@ -3,7 +3,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `rounds` | the leader's loop |
+//! | `rounds` | the background task |
 //! | `standbys` | choosing them, and installing promoted copies |
 //! | `promotion` | failover |
 //! | `repository` | setting it, and opening it for jobs |
@@ -37,6 +37,7 @@ use flotilla_state::{Cluster, Command, volume_holds};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
+use crate::background::{Attempt, Attempts};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
@@ -64,7 +65,7 @@ pub struct Protector {
 /// What one term knows about protected volumes.
 #[derive(Debug, Default)]
 pub(crate) struct ProtectionState {
-    attempts: Mutex<BTreeMap<Work, rounds::Attempt>>,
+    attempts: Attempts<Work>,
     /// The volumes that are being promoted.
     promoting: InProgress<String>,
     /// Why volumes could not be promoted now.
@@ -73,7 +74,8 @@ pub(crate) struct ProtectionState {
     misplaced: Mutex<BTreeMap<String, Instant>>,
     /// Held while the cluster's state is saved or the repository is pruned. It has the time of the last prune after a failure.
     upkeep: tokio::sync::Mutex<Option<jiff::Timestamp>>,
-    /// Backups share it, and a prune needs it alone: it would hide data that a new snapshot refers to.
+    /// Backups take this lock in shared mode. A prune takes it exclusively, because it would hide data that a new snapshot
+    /// refers to.
     repository: tokio::sync::RwLock<()>,
     operations: operations::Operations,
 }
@@ -166,10 +168,7 @@ impl Protector {
         };
         term.log.decide(decide).await?;
         // Failures with the former options must not delay the next attempt.
-        term.protection
-            .attempts
-            .lock()
-            .retain(|_, it| it.is_running);
+        term.protection.attempts.reset();
         self.with_statuses(&term, |view, statuses| {
             Ok(status_of(
                 &term,
@@ -224,26 +223,35 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
         .primary()
         .filter(|_| volume.is_replicated() && volume.protection.standby.is_none());
     let now = clock::instant();
-    let is_overdue = |attempt: &rounds::Attempt| {
-        (attempt.running_for(now)).is_some_and(|it| is_slow(volume, it, view.now))
+    let is_overdue = |attempt: &Attempt| {
+        let duration = attempt
+            .running_since
+            .map(|began| now.saturating_duration_since(began));
+        duration.is_some_and(|duration| is_slow(volume, duration, view.now))
     };
-    let has_news = (state.attempts.lock().iter()).any(|(work, it)| {
-        matches!(work, Work::BackUp(_)) && (it.error.is_some() || is_overdue(it))
+    let has_news = state.attempts.any(|work, attempt| {
+        matches!(work, Work::BackUp(_)) && (attempt.error.is_some() || is_overdue(attempt))
     });
     // A group's backup has the name of its first volume.
     let backup = has_news
-        .then(|| sources(view, volume).into_keys().next().map(Work::BackUp))
+        .then(|| sources(view, volume).into_keys().next())
         .flatten();
-    let is_late =
-        (backup.as_ref()).is_some_and(|it| state.attempts.lock().get(it).is_some_and(is_overdue));
-    let own = backup
-        .into_iter()
-        .chain([Work::FailOver(name.clone())])
-        .chain(installation)
-        .chain(choice.map(Work::ChooseStandbys));
-    let mut failures: Vec<_> = own
-        .filter_map(|it| state.attempts.lock().get(&it)?.error.clone())
-        .collect();
+    let backup = backup.and_then(|name| state.attempts.get(&Work::BackUp(name)));
+    let is_late = backup.as_ref().is_some_and(is_overdue);
+    let backup_failure = backup.and_then(|attempt| attempt.error);
+    let mut failures =
+        Vec::from_iter(backup_failure.map(|error| format!("the backup has failed: {error}")));
+    let other_work = [
+        Some(Work::FailOver(name.clone())),
+        installation,
+        choice.map(Work::ChooseStandbys),
+    ];
+    failures.extend(
+        other_work
+            .iter()
+            .flatten()
+            .filter_map(|work| state.attempts.get(work)?.error),
+    );
     failures.extend(
         is_late.then(|| "its backup, with any hook, takes longer than its interval".to_owned()),
     );

@@ -82,10 +82,7 @@ impl Protector {
         }
         self.step_repository(&term, RepositoryStep::Set(Some(new)))
             .await?;
-        term.protection
-            .attempts
-            .lock()
-            .retain(|_, it| it.is_running);
+        term.protection.attempts.reset();
         let repository = self.repository()?;
         Ok(OpenedRepository { repository, is_new })
     }

@@ -1,95 +1,105 @@
-//! The leader's loop. It starts the work that is due, and retries after failures.
-//!
-//! **Invariant**: slow work, such as a backup, delays no other.
+//! The background task that starts the work on protected volumes when it is due.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flotilla_model::Backoff;
 use flotilla_planner::protection::{Work, decide, next_step, whereabouts};
-use flotilla_runtime::clock;
-use flotilla_state::{Command, protection, volume_holds};
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use flotilla_runtime::wait::{either, next};
+use flotilla_state::{Cluster, Command, protection, volume_holds};
 
 use super::{Protector, record};
 use crate::Error;
+use crate::background::{Attempt, Concurrent};
 use crate::leader::term::Term;
 
-const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// How long changes are batched. While a volume's node is down, it is also the interval between rounds, because the
+/// failover depends on probes and timeouts.
+const BATCH_WINDOW: Duration = Duration::from_millis(200);
+/// The interval between rounds without a signal, for backups that become due and standbys that lack an image.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the standbys of a node's volumes are reviewed.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(15);
-/// The interval at which a cluster without protected volumes looks for standby copies.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 /// Each attempt may pause the volume's writers.
 const BACKUP_RETRY: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(15));
 
-/// The attempts at work that is due.
-#[derive(Debug)]
-pub(super) struct Attempt {
-    pub(super) is_running: bool,
-    pub(super) error: Option<String>,
-    delay: Duration,
-    /// When the next attempt is due, or when the current one began.
-    next: Instant,
+struct VolumeProtection<'a> {
+    protector: &'a Protector,
+    term: &'a Term,
 }
 
-impl Attempt {
-    pub(super) fn running_for(&self, now: Instant) -> Option<Duration> {
-        self.is_running
-            .then(|| now.saturating_duration_since(self.next))
+impl Concurrent for VolumeProtection<'_> {
+    const NAME: &'static str = "volume-protection";
+    type Work = Work;
+
+    fn changed(&self) -> impl Future<Output = ()> + Send {
+        let core = &self.protector.core;
+        let signal = either(next(core.watch()), self.term.agents.next_keeper_report());
+        async move {
+            if !may_have_work(&core.cluster()) {
+                return core.until_state(may_have_work).await;
+            }
+            tokio::time::sleep(BATCH_WINDOW).await;
+            if !is_any_primary_down(&core.cluster()) {
+                let _ = tokio::time::timeout(RESYNC_INTERVAL - BATCH_WINDOW, signal).await;
+            }
+        }
     }
+
+    fn due(&self) -> Vec<Work> {
+        if !may_have_work(&self.protector.core.cluster()) {
+            return Vec::new();
+        }
+        let is_promoting = |name: &String| self.term.protection.promoting.contains(name);
+        let due = self.protector.with_statuses(self.term, |view, statuses| {
+            decide(view, statuses, is_promoting)
+        });
+        due.into_iter().collect()
+    }
+
+    async fn perform(&self, work: &Work) -> Result<(), Error> {
+        let outcome = self.protector.perform(self.term, work).await;
+        if let Err(error) = &outcome {
+            let previous = self.term.protection.attempts.get(work);
+            if previous.and_then(|attempt| attempt.error) != Some(error.to_string()) {
+                tracing::warn!(?work, %error, "failed to protect a volume");
+            }
+        }
+        outcome
+    }
+
+    fn delay(&self, work: &Work, outcome: &Result<(), Error>, previous: &Attempt) -> Duration {
+        let longer = |backoff: Backoff| backoff.after(previous.delay).max(backoff.initial);
+        match (work, outcome) {
+            (Work::ReviewStandbys(_) | Work::SendImages(_), _) => REVIEW_INTERVAL,
+            (Work::BackUp(_), Err(_)) => longer(BACKUP_RETRY),
+            (_, Err(_)) => longer(RETRY),
+            (_, Ok(())) => BATCH_WINDOW,
+        }
+    }
+}
+
+/// Managers that were restored also look for the copies of volumes that they do not know.
+fn may_have_work(cluster: &Cluster) -> bool {
+    protection::volumes(cluster).next().is_some() || volume_holds::was_recovered(cluster)
+}
+
+fn is_any_primary_down(cluster: &Cluster) -> bool {
+    let mut primaries = protection::volumes(cluster).filter_map(|volume| volume.primary());
+    primaries.any(|node| !cluster.is_ready(node))
 }
 
 impl Protector {
     /// Does the leader's background work. Never returns.
-    pub(crate) async fn maintain(self: Arc<Self>, term: Arc<Term>) {
-        let (this, term) = (&*self, &*term);
-        let mut running = FuturesUnordered::new();
-        loop {
-            if running.is_empty() {
-                this.until_needed().await;
-            }
-            for work in this.start_due(term) {
-                running.push(async move {
-                    let result = this.perform(term, &work).await;
-                    end(term, &work, result);
-                });
-            }
-            tokio::select! {
-                biased;
-                Some(()) = running.next() => {}
-                () = tokio::time::sleep(ROUND_INTERVAL) => {}
-            }
-        }
-    }
-
-    /// Waits until there may be work. Restored managers also look for the copies of volumes that they do not know.
-    async fn until_needed(&self) {
-        let protected = (self.core).until_state(|it| protection::volumes(it).next().is_some());
-        if volume_holds::was_recovered(&self.core.cluster()) {
-            let _ = tokio::time::timeout(SEARCH_INTERVAL, protected).await;
-        } else {
-            protected.await;
-        }
-    }
-
-    fn start_due(&self, term: &Term) -> Vec<Work> {
-        let is_promoting = |name: &String| term.protection.promoting.contains(name);
-        let due = self.with_statuses(term, |view, statuses| decide(view, statuses, is_promoting));
-        let (mut attempts, now) = (term.protection.attempts.lock(), clock::instant());
-        attempts.retain(|work, it| it.is_running || due.contains(work));
-        let start = |work: &Work| {
-            let attempt = attempts.entry(work.clone()).or_insert(Attempt {
-                is_running: false,
-                error: None,
-                delay: Duration::ZERO,
-                next: now,
-            });
-            attempt.next <= now && !std::mem::replace(&mut attempt.is_running, true)
+    pub(crate) async fn maintain(&self, term: &Term) {
+        let task = VolumeProtection {
+            protector: self,
+            term,
         };
-        due.into_iter().filter(start).collect()
+        self.core
+            .background
+            .drive(&task, &term.protection.attempts)
+            .await;
     }
 
     async fn perform(&self, term: &Term, work: &Work) -> Result<(), Error> {
@@ -132,27 +142,4 @@ impl Protector {
         let command = Command::LocateVolume { name, found };
         self.core.commit_in(term, command).await.map(drop)
     }
-}
-
-fn end(term: &Term, work: &Work, result: Result<(), Error>) {
-    let mut attempts = term.protection.attempts.lock();
-    let Some(attempt) = attempts.get_mut(work) else {
-        return;
-    };
-    let error = result.err().map(|error| match work {
-        Work::BackUp(_) => format!("the backup has failed: {error}"),
-        _ => error.to_string(),
-    });
-    if let Some(error) = error.as_ref().filter(|_| error != attempt.error) {
-        tracing::warn!(?work, error, "failed to protect a volume");
-    }
-    let longer = |backoff: Backoff| backoff.after(attempt.delay).max(backoff.initial);
-    attempt.delay = match (work, &error) {
-        (Work::ReviewStandbys(_) | Work::SendImages(_), _) => REVIEW_INTERVAL,
-        (Work::BackUp(_), Some(_)) => longer(BACKUP_RETRY),
-        (_, Some(_)) => longer(RETRY),
-        (_, None) => ROUND_INTERVAL,
-    };
-    (attempt.is_running, attempt.error, attempt.next) =
-        (false, error, clock::deadline(attempt.delay));
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod evacuation;
 mod gathering;
-mod rebalance;
+pub(crate) mod rebalance;
 pub(crate) mod recreation;
 pub(crate) mod volume_moves;
 pub(crate) mod wait_reasons;

@@ -21,6 +21,7 @@ use futures_util::future::BoxFuture;
 
 use super::Rescheduler;
 use crate::Error;
+use crate::background::Periodic;
 use crate::containers::create_spec::CreateSpec;
 use crate::leader::term::Term;
 
@@ -138,23 +139,6 @@ impl Rescheduler {
         })
     }
 
-    /// Rebalances automatically, if enabled, until the term ends.
-    pub(crate) async fn auto_rebalance(self: Arc<Self>, term: Arc<Term>) {
-        let mut pause = POLL_INTERVAL;
-        loop {
-            tokio::time::sleep(pause).await;
-            pause = POLL_INTERVAL;
-            if self.core.cluster().policy().rebalance == flotilla_model::Rebalance::Off {
-                continue;
-            }
-            match self.begin_moves(&term, None, AUTOMATIC_QUIET_PERIOD).await {
-                Ok(step) if step.moves.is_empty() && step.moving.is_empty() => {}
-                Ok(_) => pause = NEXT_STEP,
-                Err(error) => tracing::warn!(%error, "automatic rebalancing failed"),
-            }
-        }
-    }
-
     /// Returns the reason to rebalance, if there is one and automatic rebalancing is off.
     pub async fn rebalance_advice(&self) -> Option<String> {
         let known = self.advice.lock().clone();
@@ -178,5 +162,50 @@ impl Rescheduler {
         };
         *self.advice.lock() = Some((clock::deadline(CACHE_TTL), advice.clone()));
         advice
+    }
+}
+
+/// The background task that rebalances, if the settings enable that.
+pub(crate) struct AutoRebalance<'a> {
+    rescheduler: &'a Arc<Rescheduler>,
+    term: &'a Arc<Term>,
+    /// True if the last pass has found moves that are in progress or has begun some.
+    is_moving: bool,
+}
+
+impl<'a> AutoRebalance<'a> {
+    pub(crate) fn new(rescheduler: &'a Arc<Rescheduler>, term: &'a Arc<Term>) -> Self {
+        Self {
+            rescheduler,
+            term,
+            is_moving: false,
+        }
+    }
+}
+
+impl Periodic for AutoRebalance<'_> {
+    const NAME: &'static str = "rebalancing";
+
+    fn pause(&self) -> Duration {
+        if self.is_moving {
+            NEXT_STEP
+        } else {
+            POLL_INTERVAL
+        }
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        self.is_moving = false;
+        if self.rescheduler.core.cluster().policy().rebalance == flotilla_model::Rebalance::Off {
+            return Ok(());
+        }
+        let step = self
+            .rescheduler
+            .begin_moves(self.term, None, AUTOMATIC_QUIET_PERIOD)
+            .await;
+        let step =
+            step.inspect_err(|error| tracing::warn!(%error, "automatic rebalancing failed"))?;
+        self.is_moving = !step.moves.is_empty() || !step.moving.is_empty();
+        Ok(())
     }
 }
