@@ -22,7 +22,6 @@ use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host, stop_timeout_of_create};
 use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, RequestId, Team};
-use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
 };
@@ -38,10 +37,8 @@ use raft_store::ProposeError;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::engine_create::{
-    self, Prepared, created, failure, failure_reason, stored_needs,
-};
-use crate::containers::resumed_create::{OUTCOME_TIMEOUT, id_of_attempt};
+use crate::containers::create_attempts::Attempts;
+use crate::containers::engine_create::{self, Prepared, created, stored_needs};
 use crate::containers::{bind_paths, name_generator};
 use crate::job_error::log_if_failed;
 use crate::leader::log::Proposal;
@@ -55,8 +52,6 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const PATHS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a create brings an image to a node on which something keeps removing it.
 const IMAGE_ATTEMPTS: u32 = 3;
-/// The delay before a retried create tries again after a name conflict on the engine.
-const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a starting manager checks for its first ready node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -76,11 +71,11 @@ pub struct Created {
 }
 
 /// A committed reservation.
-struct Reserved {
-    choice: Choice,
+pub(super) struct Reserved {
+    pub(super) choice: Choice,
     /// Keeps the container known to the scheduler until the inventory lists it.
     _pending: Pending,
-    warning: Option<String>,
+    pub(super) warning: Option<String>,
 }
 
 /// Makes a container known to the scheduler until it is dropped.
@@ -109,106 +104,16 @@ impl Containers {
             // A create that waits for its name must not continue in a later term: another leader may have refused it
             // meanwhile.
             let term = self.core.term();
-            let mut attempt = match self.resume_create(&input).await {
+            let attempt = match self.resume_create(&input).await {
                 Ok(created) => return Ok(created),
                 Err(next) => next,
             };
             self.expect_decided(&input, attempt)?;
-            let mut not_on = BTreeSet::new();
-            let mut earlier = None;
-            let mut was_discarded = false;
-            let deadline = clock::deadline(OUTCOME_TIMEOUT);
+            let mut attempts = Attempts::new(self, &input, term, attempt);
             loop {
-                let name = match &input.name {
-                    Some(name) => match self.expect_free_name(name, None).await {
-                        Ok(()) => name.clone(),
-                        Err(Error::NameInUse { holder, .. })
-                            if self.is_held_by_late_create(&input, holder, deadline).await =>
-                        {
-                            continue;
-                        }
-                        Err(error) => return self.accept_own_conflict(&input, error),
-                    },
-                    None => self.free_name(),
-                };
-                let request = id_of_attempt(input.request, attempt);
-                term.ensure_current()?;
-                let _busy = term.busy_with(request);
-                let reserved = self.reserve(&term, &input, &name, request, &not_on);
-                let reserved = match reserved.await {
-                    Ok(reserved) => reserved,
-                    // The name was generated, so another one will do.
-                    Err(Error::NameInUse { .. }) if input.name.is_none() => continue,
-                    Err(Error::NameInUse { holder, .. })
-                        if self.is_held_by_late_create(&input, holder, deadline).await =>
-                    {
-                        continue;
-                    }
-                    Err(error) => return self.accept_own_conflict(&input, error),
-                };
-                // Only reservations count as attempts, because only they are visible to a later leader.
-                attempt = attempt.wrapping_add(1);
-                let choice = &reserved.choice;
-                let Some(host) = self.core.fleet.host(&choice.node) else {
-                    self.release(request, &input.caller).await?;
-                    let gone = "the chosen node has just left the cluster: try again";
-                    return Err(Error::Conflict(gone.to_owned()));
-                };
-                let image = self.core.image(&input.wanted.image);
-                let outcome = async {
-                    self.until_name_released(&host, &name, None).await?;
-                    self.prepare_and_create(&input, &name, request, choice, &host)
-                        .await
-                };
-                let outcome = outcome.await;
-                let outcome = outcome.map_err(|error| error.after(earlier.take()));
-                let container = outcome.as_ref().ok().and_then(created);
-                let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
-                    Some((container, image)) => {
-                        self.images
-                            .has_outdated_image(&host, container, &image)
-                            .await
-                    }
-                    None => false,
-                };
-                // A new term may have found the reservation without a container, and released it.
-                term.ensure_current()?;
-                match container {
-                    Some(container) if is_outdated => {
-                        self.discard(&host, request, container, &input.caller)
-                            .await?;
-                        was_discarded = true;
-                        continue;
-                    }
-                    Some(container) if self.must_bind_first(request, container) => {
-                        self.commit_binding(&term, request, container, &input.caller)
-                            .await?;
-                    }
-                    Some(container) => self.bind(&term, request, container, &input.caller).await,
-                    None => self.release(request, &input.caller).await?,
+                if let Some(created) = attempts.try_once().await? {
+                    return Ok(created);
                 }
-                let may_own_name = input.is_repeated && clock::instant() < deadline;
-                let step = failure(&outcome).map(|it| it.next_step(not_on.len() + 1, may_own_name));
-                if step == Some(Step::Retry) {
-                    // The engine may still be processing an earlier leader's create. The inventory will soon show the
-                    // name's owner.
-                    tokio::time::sleep(NAME_RETRY_DELAY).await;
-                    continue;
-                }
-                not_on.insert(choice.node);
-                if step == Some(Step::OtherNode) && self.place(&input, &not_on).is_ok() {
-                    let reason = failure_reason(&outcome);
-                    tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
-                    earlier = outcome.err();
-                    continue;
-                }
-                return outcome.map(|reply| Created {
-                    node: host.info.name.clone(),
-                    node_id: host.info.id,
-                    ports: choice.ports.clone(),
-                    reply,
-                    warning: reserved.warning.clone(),
-                });
             }
         })
     }
@@ -238,7 +143,7 @@ impl Containers {
     }
 
     /// Chooses a node and commits the reservation.
-    async fn reserve(
+    pub(super) async fn reserve(
         &self,
         term: &Term,
         input: &CreateInput<'_>,
@@ -512,14 +417,14 @@ impl Containers {
     /// - Another manager may become the leader without having listed the container. It would release the reservation.
     /// - The container is the first to mount a volume. If it were removed without a binding, the volume would count as a stray.
     /// - Its node became unresponsive before the container was listed. Nothing else would resolve its ID.
-    fn must_bind_first(&self, request: RequestId, container: ContainerId) -> bool {
+    pub(super) fn must_bind_first(&self, request: RequestId, container: ContainerId) -> bool {
         !self.core.is_alone()
             || self.core.cluster().has_unconfirmed_volumes(request)
             || self.core.fleet.inventory.get(&container).is_none()
     }
 
     /// Commits the binding, and waits for the outcome.
-    async fn commit_binding(
+    pub(super) async fn commit_binding(
         &self,
         term: &Term,
         request: RequestId,
@@ -552,7 +457,7 @@ impl Containers {
 
     /// Releases a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation
     /// releases them, so the create must neither try another node nor report a refusal.
-    async fn release(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
+    pub(super) async fn release(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
         let release = Command::Release { request };
         match self.core.commit_for(request, caller.clone(), release).await {
             Err(error @ Error::Commit(_)) => {
@@ -564,7 +469,7 @@ impl Containers {
     }
 
     /// Releases a reservation whose container has the wrong image, and removes that container.
-    async fn discard(
+    pub(super) async fn discard(
         &self,
         host: &Host,
         request: RequestId,
@@ -590,7 +495,7 @@ impl Containers {
     }
 
     /// Generates a name that no container has.
-    fn free_name(&self) -> String {
+    pub(super) fn free_name(&self) -> String {
         let cluster = self.core.cluster();
         let mut attempt = 0;
         loop {

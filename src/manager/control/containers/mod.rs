@@ -3,6 +3,7 @@
 pub(crate) mod bind_paths;
 mod binds;
 pub(crate) mod create;
+mod create_attempts;
 pub(crate) mod create_spec;
 pub(crate) mod engine_create;
 mod lifecycle;
