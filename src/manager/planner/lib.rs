@@ -16,6 +16,7 @@ pub mod overlay;
 pub mod protection;
 pub mod reconcile;
 pub mod requests;
+pub mod routes;
 pub mod routing;
 pub mod scheduler;
 pub mod sockets;

@@ -7,6 +7,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::{Match, Operation};
 use flotilla_planner::access::roles::Permission;
+use flotilla_planner::routes::{Audit, Route};
 use flotilla_transport::{Body, full};
 use http::Request;
 use http_body::Body as _;
@@ -147,7 +148,11 @@ impl<'a> Action<'a> {
     fn of_route(route: &'a Match, query: Option<&str>) -> Self {
         use Operation as O;
         let operation = route.operation;
-        let action = Self::change(operation.name(), Permission::of(operation), &route.name);
+        let action = Self::change(
+            operation.name(),
+            Route::of(operation).permission,
+            &route.name,
+        );
         let from_query = |names: &[&str]| {
             let query = Query::parse_lossy(query.unwrap_or_default());
             let values: Vec<_> = names
@@ -185,7 +190,7 @@ impl<'a> Action<'a> {
             O::NetworkConnect | O::NetworkDisconnect => action.naming(MEMBER_FIELD),
             O::NodeUpdate => action.detailing(&["Availability"]),
             _ => Self {
-                is_recorded: is_recorded(operation),
+                is_recorded: Route::of(operation).audit == Audit::Always,
                 ..action
             },
         }
@@ -193,7 +198,8 @@ impl<'a> Action<'a> {
 
     /// Returns true if a request of the Docker API needs neither a check nor an audit entry.
     pub(crate) fn is_plain(operation: Operation, peer: &Peer) -> bool {
-        peer.caller.role.is_admin() && (!is_recorded(operation) || peer.is_manager())
+        peer.caller.role.is_admin()
+            && (Route::of(operation).audit == Audit::Refusals || peer.is_manager())
     }
 
     /// Starts the audit entry, and checks the client's role. The entry is for the manager that the client has reached.
@@ -262,18 +268,4 @@ pub(crate) fn fields_as_text(object: Json<'_>, fields: &[&str]) -> String {
         (!text.is_empty()).then(|| format!("{field}={text}"))
     });
     fields.collect::<Vec<_>>().join(" ")
-}
-
-/// Returns true for changes, exec and copies.
-fn is_recorded(operation: Operation) -> bool {
-    use Operation as O;
-    match operation {
-        O::ContainerArchive
-        | O::ContainerExport
-        | O::ContainerAttachWebsocket
-        | O::ImageSave
-        | O::ImageSaveMany => true,
-        O::ContainerWait | O::ContainerResize | O::ExecResize => false,
-        _ => !operation.method().is_safe(),
-    }
 }

@@ -9,10 +9,10 @@ use flotilla_model::{Caller, Team, TeamName};
 use flotilla_planner::access::container::{self, Source};
 use flotilla_planner::access::images::check_own_tag;
 use flotilla_planner::access::ownership::{self, no_such_container, team_of};
-use flotilla_planner::access::roles::Permission;
 use flotilla_planner::access::teams::has_safe_copy;
 use flotilla_planner::access::withdrawn::shared_with;
 use flotilla_planner::access::{builder, check_name, check_references, objects, refusal};
+use flotilla_planner::routes::Route;
 use flotilla_transport::empty;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
@@ -185,7 +185,9 @@ pub(crate) async fn check_hijack(
     route: &Match,
     id: &str,
 ) -> Result<(), ApiError> {
-    Permission::of(route.operation).check(caller, route.operation.name())?;
+    Route::of(route.operation)
+        .permission
+        .check(caller, route.operation.name())?;
     match super::team_of(proxy, caller)? {
         None => Ok(()),
         Some(team) if route.operation == Operation::ExecStart => check_exec(proxy, &team, id).await,

@@ -33,6 +33,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{Caller, ClientRole, Team};
 use flotilla_planner::access::{ownership, parameters, redaction, visibility};
+use flotilla_planner::routes::Route;
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 use serde_json::Value;
@@ -84,7 +85,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return errors::name_container(proxy, team, exchange).await;
     }
     let mut reply = proxy.run_handler(exchange).await?;
-    if !reply.status().is_success() || !is_filtered(operation, role) {
+    if !reply.status().is_success() || !Route::of(operation).filter.applies_to(role) {
         return Ok(reply);
     }
     let body = read_body(reply.body_mut(), RESPONSE_MAX_BYTES).await;
@@ -252,27 +253,4 @@ async fn confine(
         other => return Err(flotilla_planner::access::admin_only(team, other.name())),
     }
     Ok(None)
-}
-
-/// Returns true if the response may have other teams' objects, or values that the role may not see.
-fn is_filtered(operation: Operation, role: ClientRole) -> bool {
-    use Operation as O;
-    match operation {
-        O::Info
-        | O::ImageList
-        | O::ImageInspect
-        | O::NetworkList
-        | O::NetworkInspect
-        | O::VolumeList
-        | O::ServiceList
-        | O::TaskList => true,
-        O::ContainerList => role == ClientRole::Discovery,
-        O::ContainerInspect
-        | O::VolumeInspect
-        | O::ServiceInspect
-        | O::TaskInspect
-        | O::SwarmInspect
-        | O::DiskUsage => role != ClientRole::Deployer,
-        _ => false,
-    }
 }

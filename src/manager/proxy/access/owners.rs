@@ -9,6 +9,7 @@ use api_compat::protocol::filters::Filters;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{BadTeamName, TeamName};
 use flotilla_planner::access::{ownership, projects};
+use flotilla_planner::routes::{Owners, Route};
 use flotilla_transport::full;
 use http::header::{CONTENT_LENGTH, USER_AGENT};
 
@@ -25,29 +26,31 @@ const FIELD: &str = "Team";
 /// Returns true if [`handle`] has something to do for the request.
 pub(crate) fn applies(proxy: &Proxy, exchange: &Exchange) -> bool {
     let operation = exchange.route.operation;
-    if is_list(operation) {
+    let owners = Route::of(operation).owners;
+    if owners == Owners::List {
         return exchange.raw_query().contains(FILTER);
     }
-    (is_inspect(operation) || is_create(operation) || operation == Operation::ServiceUpdate)
+    (owners != Owners::None || operation == Operation::ServiceUpdate)
         && proxy.manager.cluster().teams().next().is_some()
 }
 
 /// Handles a list, an inspect, a create or a service update, within the client's rights.
 pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let operation = exchange.route.operation;
-    if is_list(operation)
+    let owners = Route::of(operation).owners;
+    if owners == Owners::List
         && let Some(team) = take_filter(&mut exchange)?
     {
         return list_as(proxy, team, exchange).await;
     }
-    if is_create(operation) && exchange.peer.caller.role.is_admin() {
+    if owners == Owners::Create && exchange.peer.caller.role.is_admin() {
         check_create(proxy, &mut exchange).await?;
     }
     if operation == Operation::ServiceUpdate && exchange.peer.caller.role.is_admin() {
         check_update(proxy, &mut exchange).await?;
     }
     let mut reply = proxy.handle_by_role(exchange).await?;
-    if is_inspect(operation) && reply.status().is_success() {
+    if owners == Owners::Inspect && reply.status().is_success() {
         add_team(proxy, operation, &mut reply).await?;
     }
     Ok(reply)
@@ -139,46 +142,4 @@ async fn add_team(proxy: &Proxy, operation: Operation, reply: &mut Reply) -> Res
     }
     *reply.body_mut() = full(body);
     Ok(())
-}
-
-const fn is_list(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerList
-            | O::ImageList
-            | O::NetworkList
-            | O::VolumeList
-            | O::ServiceList
-            | O::TaskList
-            | O::SecretList
-            | O::ConfigList
-    )
-}
-
-const fn is_inspect(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerInspect
-            | O::NetworkInspect
-            | O::VolumeInspect
-            | O::ServiceInspect
-            | O::TaskInspect
-            | O::SecretInspect
-            | O::ConfigInspect
-    )
-}
-
-const fn is_create(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerCreate
-            | O::NetworkCreate
-            | O::VolumeCreate
-            | O::ServiceCreate
-            | O::SecretCreate
-            | O::ConfigCreate
-    )
 }

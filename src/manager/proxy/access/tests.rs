@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{Caller, ClientRole};
 use flotilla_planner::access::roles::Permission;
+use flotilla_planner::routes::Route;
 use serde_json::Value;
 
 use crate::server::own_routes::action_of;
@@ -110,7 +111,7 @@ fn every_docker_route_has_a_decision() {
             .find(|(_, names)| names.split(' ').any(|it| it == name));
         assert_eq!(
             row.map(|row| row.0),
-            Some(&*holders(Permission::of(*operation))),
+            Some(&*holders(Route::of(*operation).permission)),
             "{name}"
         );
     }

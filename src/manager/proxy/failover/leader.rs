@@ -16,6 +16,7 @@ use flotilla_engine::{Change, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Key, ManagerId, RequestId, TeamName, admin_api};
 use flotilla_planner::requests::containers::lookup::is_id_of;
+use flotilla_planner::routes::{Coordination, Route};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::{either, next, wait_until};
 use flotilla_transport::{Body, full};
@@ -27,7 +28,7 @@ use crate::docker::build::builders;
 use crate::failover::attempt::{Attempt, is_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;
-use crate::failover::operations::{Effect, depends_on_tags, effect, reads_state};
+use crate::failover::operations::{Effect, depends_on_tags, effect};
 use crate::failover::peer_api::CONTAINERS_PATH;
 use crate::failover::precondition::Precondition;
 use crate::forward::exchange::{Exchange, Peer, read_body};
@@ -411,7 +412,8 @@ async fn until_unreachable(proxy: &Proxy, container: ContainerId) {
 /// Handles a read. Catches up with the leader before returning 404, because the object may have just been created
 /// through another manager.
 pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    if proxy.manager.core.is_alone() || !reads_state(exchange.route.operation) {
+    let reads_state = Route::of(exchange.route.operation).coordination == Coordination::State;
+    if proxy.manager.core.is_alone() || !reads_state {
         return proxy.handle(exchange).await;
     }
     let resend = exchange.with_body(Bytes::new());

@@ -8,6 +8,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::headers::Identity;
 use api_compat::protocol::route::{self, Lookup, Match, Operation};
 use api_compat::protocol::version::ApiVersion;
+use flotilla_planner::routes::{Coordination, Route};
 use flotilla_runtime::spawn::run_to_completion;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
@@ -19,7 +20,6 @@ use crate::docker::{
     build, containers, events, exec, images, lookup_history, networks, swarm, system, unsupported,
     volumes,
 };
-use crate::failover::operations::{needs_container_lookup, runs_to_completion};
 use crate::failover::{attempt, leader, peer_api};
 use crate::files::local_client;
 use crate::forward::exchange::{Exchange, Peer};
@@ -210,16 +210,15 @@ impl Proxy {
 
     /// Handles a request here or on the leader.
     pub(crate) async fn execute_in_cluster(self: &Arc<Self>, exchange: Exchange) -> Outcome {
-        let operation = exchange.route.operation;
-        if runs_to_completion(operation) {
-            let proxy = Arc::clone(self);
-            let handling = async move { leader::change(&proxy, exchange).await };
-            let broken = || Err(ApiError::internal("internal error: see the manager's log"));
-            run_to_completion(handling).await.unwrap_or_else(broken)
-        } else if needs_container_lookup(operation) {
-            leader::look_up_container(self, exchange).await
-        } else {
-            leader::look_up(self, exchange).await
+        match Route::of(exchange.route.operation).coordination {
+            Coordination::Leader => {
+                let proxy = Arc::clone(self);
+                let handling = async move { leader::change(&proxy, exchange).await };
+                let broken = || Err(ApiError::internal("internal error: see the manager's log"));
+                run_to_completion(handling).await.unwrap_or_else(broken)
+            }
+            Coordination::Container => leader::look_up_container(self, exchange).await,
+            Coordination::State | Coordination::Local => leader::look_up(self, exchange).await,
         }
     }
 
