@@ -44,6 +44,7 @@ mod nodes;
 mod protection;
 mod rescheduling;
 mod services;
+mod tar_stream;
 mod volumes;
 
 pub use crate::agents::Agents;

@@ -1,43 +1,38 @@
-//! Streams tar archives to and from engines. The `tar` crate encodes the headers, but its readers would block.
+//! Streams tar archives to and from engines.
 
 use std::io;
 
 use flotilla_model::files::{Content, Entry, Manifest, Totals};
-use tar::{Builder, EntryType, Header, PaxExtensions};
+use tar::{Builder, EntryType, Header};
 
 use super::stream::{Reader, Writer, failed};
 use crate::Error;
+use crate::tar_stream::{self, BLOCK, Headers, padding};
 
-const BLOCK: u64 = 512;
-/// Limits the long names and extended attributes of one entry.
-const EXTENSION_MAX_BYTES: u64 = 1 << 20;
 /// Limits the memory for a tree that has more directories than files.
 const DIRECTORIES_MAX: usize = 1 << 20;
 
 /// An engine's archive of one path.
 pub(super) struct Archive {
     reader: Reader,
+    headers: Box<Headers>,
     /// The bytes before the next header.
     unread: u64,
 }
 
-struct Member {
-    header: Header,
-    /// Relative to the archived path.
-    path: String,
-    link: String,
-    size: u64,
-}
-
 impl Archive {
     pub(super) fn new(reader: Reader) -> Self {
-        Self { reader, unread: 0 }
+        Self {
+            reader,
+            headers: Box::default(),
+            unread: 0,
+        }
     }
 
     /// Advances to a file, and returns the reader and the number of bytes that the caller must read from it.
     pub(super) async fn file(&mut self, path: &str) -> Result<(&mut Reader, u64), Error> {
         while let Some(member) = self.next().await? {
-            if member.path == path {
+            if relative_path(&member) == path {
                 self.unread -= member.size;
                 return Ok((&mut self.reader, member.size));
             }
@@ -48,34 +43,27 @@ impl Archive {
     /// Lists the archive. Returns `None` as soon as it exceeds `max`, or has something that no upload can have.
     pub(super) async fn manifest(mut self, max: Totals) -> Result<Option<Manifest>, Error> {
         let (mut entries, mut totals) = (Vec::new(), Totals::default());
-        while let Some(Member {
-            header,
-            path,
-            link,
-            size,
-        }) = self.next().await?
-        {
-            let content = match header.entry_type() {
+        while let Some(member) = self.next().await? {
+            let size = member.size;
+            let content = match member.kind {
                 EntryType::Directory if entries.len() < DIRECTORIES_MAX => Content::Directory,
                 _ if totals.files == max.files || size > max.bytes - totals.bytes => {
                     return Ok(None);
                 }
-                EntryType::Symlink => Content::Symlink(link),
+                EntryType::Symlink => {
+                    Content::Symlink(String::from_utf8_lossy(&member.link).into_owned())
+                }
                 EntryType::Regular => {
                     self.unread -= size;
                     Content::File(size, self.reader.hash(size, None).await?)
                 }
                 _ => return Ok(None),
             };
-            let id = |id: io::Result<u64>| {
-                id.ok()
-                    .and_then(|id| id.try_into().ok())
-                    .unwrap_or(u32::MAX)
-            };
+            let id = |id: u64| u32::try_from(id).unwrap_or(u32::MAX);
             let entry = Entry {
-                path,
-                mode: header.mode().map_err(failed)? & 0o7777,
-                owner: (id(header.uid()), id(header.gid())),
+                path: relative_path(&member),
+                mode: member.mode,
+                owner: (id(member.uid), id(member.gid)),
                 modified: 0,
                 content,
             };
@@ -85,66 +73,35 @@ impl Archive {
         Ok(entries.try_into().ok())
     }
 
-    async fn next(&mut self) -> Result<Option<Member>, Error> {
-        let text = |bytes: &[u8]| {
-            String::from_utf8_lossy(bytes)
-                .trim_end_matches('\0')
-                .to_owned()
-        };
-        let (mut path, mut link, mut long_size) = (None, None, None);
+    /// Skips the rest of the current entry, and reads the headers of the next.
+    async fn next(&mut self) -> Result<Option<tar_stream::Entry>, Error> {
         loop {
             self.reader.skip(self.unread).await?;
-            let block = self.reader.read(BLOCK).await?;
-            if block.iter().all(|byte| *byte == 0) {
-                return Ok(None);
-            }
-            let header = Header::from_byte_slice(&block).clone();
-            let size = long_size
-                .take()
-                .map_or_else(|| header.entry_size(), Ok)
-                .map_err(failed)?;
-            self.unread = size.saturating_add(padding(size));
-            let kind = header.entry_type();
-            if !matches!(
-                kind,
-                EntryType::XHeader | EntryType::GNULongName | EntryType::GNULongLink
-            ) {
-                let path = path.unwrap_or_else(|| text(&header.path_bytes()));
-                let (_, path) = path
-                    .trim_end_matches('/')
-                    .split_once('/')
-                    .unwrap_or_default();
-                let link =
-                    link.unwrap_or_else(|| text(&header.link_name_bytes().unwrap_or_default()));
-                return Ok(Some(Member {
-                    header,
-                    path: path.to_owned(),
-                    link,
-                    size,
-                }));
-            }
-            if size > EXTENSION_MAX_BYTES {
-                return Err(failed("a header of an archive is too long"));
-            }
-            let data = self.reader.read(size).await?;
-            self.unread -= size;
-            match kind {
-                EntryType::GNULongName => path = Some(text(&data)),
-                EntryType::GNULongLink => link = Some(text(&data)),
-                _ => {
-                    for record in PaxExtensions::new(&data).flatten() {
-                        let value = text(record.value_bytes());
-                        match record.key_bytes() {
-                            b"path" => path = Some(value),
-                            b"linkpath" => link = Some(value),
-                            b"size" => long_size = value.parse().ok(),
-                            _ => {}
-                        }
-                    }
+            let block = self.reader.read(BLOCK as u64).await?;
+            match self.headers.read(&block).map_err(failed)? {
+                tar_stream::Header::Entry(entry) => {
+                    self.unread = entry.size.saturating_add(padding(entry.size));
+                    return Ok(Some(entry));
                 }
+                tar_stream::Header::Extension(size) => {
+                    let data = self.reader.read(size).await?;
+                    self.headers.read_extension(&data).map_err(failed)?;
+                    self.unread = padding(size);
+                }
+                tar_stream::Header::End => return Ok(None),
             }
         }
     }
+}
+
+/// Returns the path of an entry relative to the archived path, whose name is the first component.
+fn relative_path(entry: &tar_stream::Entry) -> String {
+    let path = String::from_utf8_lossy(&entry.path);
+    let (_, relative) = path
+        .trim_end_matches('/')
+        .split_once('/')
+        .unwrap_or_default();
+    relative.to_owned()
 }
 
 /// Writes the header of an entry, under another path. Its data and [`write_padding`] follow.
@@ -174,12 +131,7 @@ pub(super) async fn write_header(to: &mut Writer, path: &str, entry: &Entry) -> 
 }
 
 pub(super) async fn write_padding(to: &mut Writer, size: u64) -> Result<(), Error> {
-    to.write(&[0; BLOCK as usize][..padding(size) as usize])
-        .await
-}
-
-fn padding(size: u64) -> u64 {
-    size.wrapping_neg() % BLOCK
+    to.write(&[0; BLOCK][..padding(size) as usize]).await
 }
 
 #[cfg(test)]

@@ -7,24 +7,22 @@
 
 use std::io;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tar::{EntryType, Header};
 
-const BLOCK: usize = 512;
+use crate::tar_stream::{BLOCK, Entry, Event, Splitter, padding};
+
 const MANIFEST: &str = "manifest.json";
-const MANIFEST_MAX_BYTES: usize = 1 << 20;
+const MANIFEST_MAX_BYTES: u64 = 1 << 20;
+const MAX_BLOBS: usize = 4096;
 
 /// The state of one archive.
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
-    /// The part of a header that has arrived.
-    header: BytesMut,
-    /// The bytes that are left of the current entry, with its padding.
-    left: u64,
+    splitter: Splitter,
     content: Content,
     manifest: Vec<u8>,
-    manifest_bytes: usize,
     blobs: Vec<String>,
 }
 
@@ -32,7 +30,10 @@ pub(super) struct Rewriter {
 enum Content {
     #[default]
     Skipped,
-    Blob,
+    /// It is passed on, followed by this much padding.
+    Blob {
+        padding: usize,
+    },
     Manifest,
 }
 
@@ -47,26 +48,17 @@ struct Image {
 
 impl Rewriter {
     /// Takes the next bytes of the archive, and returns those to pass on.
-    pub(super) fn push(&mut self, mut bytes: Bytes) -> io::Result<Vec<Bytes>> {
-        let mut output = Vec::new();
-        while bytes.has_remaining() {
-            if self.left == 0 {
-                let part = bytes.split_to(bytes.len().min(BLOCK - self.header.len()));
-                self.header.extend_from_slice(&part);
-                if self.header.len() == BLOCK {
-                    let header = self.header.split();
-                    output.extend(self.begin_entry(&header)?);
+    pub(super) fn push(&mut self, bytes: Bytes) -> io::Result<Vec<Bytes>> {
+        let (mut input, mut output) = (&bytes[..], Vec::new());
+        while let Some(event) = self.splitter.next(&mut input).map_err(invalid)? {
+            match (event, &self.content) {
+                (Event::Entry(entry), _) => output.extend(self.begin_entry(&entry)?),
+                (Event::Content(part), Content::Blob { .. }) => output.push(bytes.slice_ref(part)),
+                (Event::Content(part), Content::Manifest) => self.manifest.extend_from_slice(part),
+                (Event::EntryEnd, Content::Blob { padding }) if *padding > 0 => {
+                    output.push(vec![0; *padding].into())
                 }
-                continue;
-            }
-            let length =
-                usize::try_from(self.left).map_or(bytes.len(), |left| left.min(bytes.len()));
-            let part = bytes.split_to(length);
-            self.left -= length as u64;
-            match self.content {
-                Content::Skipped => {}
-                Content::Blob => output.push(part),
-                Content::Manifest => self.manifest.extend_from_slice(&part),
+                (Event::Content(_) | Event::EntryEnd, _) => {}
             }
         }
         Ok(output)
@@ -74,13 +66,11 @@ impl Rewriter {
 
     /// Returns the end of the archive, with a manifest that gives the image this tag.
     pub(super) fn finish(self, tag: &str) -> io::Result<Bytes> {
-        let manifest = self
-            .manifest
-            .get(..self.manifest_bytes)
-            .filter(|_| self.left == 0);
-        let manifest = manifest.ok_or_else(|| invalid("it is incomplete"))?;
-        let images: Vec<Image> =
-            serde_json::from_slice(manifest).map_err(|_| invalid("it has no valid manifest"))?;
+        if self.splitter.is_within_entry() {
+            return Err(invalid("it is incomplete"));
+        }
+        let images: Vec<Image> = serde_json::from_slice(&self.manifest)
+            .map_err(|_| invalid("it has no valid manifest"))?;
         let mut image = images
             .into_iter()
             .next()
@@ -103,35 +93,28 @@ impl Rewriter {
         Ok(end.into())
     }
 
-    fn begin_entry(&mut self, block: &[u8]) -> io::Result<Option<Bytes>> {
-        const MAX_BLOBS: usize = 4096;
-        if block.iter().all(|byte| *byte == 0) {
-            return Ok(None);
-        }
-        let header = Header::from_byte_slice(block);
-        let size = header.entry_size()?;
-        self.left = size
-            .checked_next_multiple_of(BLOCK as u64)
-            .ok_or_else(|| invalid("an entry is too large"))?;
+    fn begin_entry(&mut self, entry: &Entry) -> io::Result<Option<Bytes>> {
         self.content = Content::Skipped;
-        let path = String::from_utf8_lossy(&header.path_bytes()).into_owned();
-        if header.entry_type() != EntryType::Regular {
+        // The paths of blobs and of the manifest are short, so no engine needs an extended header for them.
+        let path = String::from_utf8_lossy(&entry.header_path).into_owned();
+        if entry.kind != EntryType::Regular {
             return Ok(None);
         }
         if path == MANIFEST {
-            let fits = usize::try_from(size)
-                .ok()
-                .filter(|size| *size <= MANIFEST_MAX_BYTES);
-            self.manifest_bytes = fits.ok_or_else(|| invalid("its manifest is too large"))?;
+            if entry.size > MANIFEST_MAX_BYTES {
+                return Err(invalid("its manifest is too large"));
+            }
             self.manifest.clear();
             self.content = Content::Manifest;
         } else if is_blob(&path) {
             if self.blobs.len() == MAX_BLOBS {
                 return Err(invalid("it has too many layers"));
             }
-            let header = header_of(&path, size)?;
+            let header = header_of(&path, entry.size)?;
             self.blobs.push(path);
-            self.content = Content::Blob;
+            self.content = Content::Blob {
+                padding: padding(entry.size) as usize,
+            };
             return Ok(Some(header));
         }
         Ok(None)
@@ -155,7 +138,7 @@ fn header_of(path: &str, size: u64) -> io::Result<Bytes> {
     Ok(Bytes::copy_from_slice(header.as_bytes()))
 }
 
-fn invalid(why: &str) -> io::Error {
+fn invalid(why: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("the image's archive is invalid: {why}"))
 }
 

@@ -16,8 +16,9 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
-use super::digest::{BadArchive, Digest, Reader};
+use super::digest::{Digest, Reader};
 use crate::images::transfer::{archive, refusal};
+use crate::tar_stream::BadArchive;
 
 /// Timeout for an engine to begin an archive.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -123,7 +124,7 @@ fn with_digest(
     progress: Arc<Progress>,
     count: fn(&Progress) -> &AtomicU64,
 ) -> (Body, DigestState) {
-    let tally: DigestState = Arc::new(Mutex::new(Ok(Reader::new())));
+    let tally: DigestState = Arc::new(Mutex::new(Ok(Reader::default())));
     let reader = Arc::clone(&tally);
     let body = body.map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {
