@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use flotilla_engine::{Error, Host};
 use flotilla_model::ContainerId;
-
-use crate::containers::engine_create::created;
 
 /// Timeout for the removal of a container.
 pub(crate) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,16 +16,6 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Timeout for the removal of a volume or an image. Large images take engines a while.
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Creates an unnamed helper container.
-pub(crate) async fn create_helper(host: &Host, body: Bytes) -> Result<ContainerId, Error> {
-    let reply = host.create_container(None, body).await?;
-    let id = created(&reply.error_for_status(&host.info.name)?);
-    id.ok_or_else(|| {
-        host.client
-            .invalid_response("its create response has no container ID")
-    })
-}
 
 /// Renames a container on its engine. Returns once the inventory shows it.
 pub(crate) async fn rename(host: &Host, id: ContainerId, name: &str) -> Result<(), Error> {

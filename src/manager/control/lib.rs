@@ -33,6 +33,7 @@ mod disks;
 mod engine_calls;
 mod error;
 mod files;
+mod helper_container;
 mod images;
 mod job_error;
 mod leader;

@@ -72,6 +72,11 @@ impl Error {
         matches!(self, Self::Refused { status, .. } if *status == expected)
     }
 
+    /// Returns true if the engine refused with a message that contains `text`. Some of its errors have no status of their own.
+    pub fn has_message(&self, text: &str) -> bool {
+        matches!(self, Self::Refused { message, .. } if message.contains(text))
+    }
+
     /// Returns true if the engine's machine refused the connection: the engine is gone, not slow.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Unreachable { source, .. } if matches!(

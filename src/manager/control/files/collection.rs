@@ -5,10 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_compat::containers::list_item::ItemFields;
-use api_compat::extensions::internal_objects::is_helper;
-use api_compat::extensions::labels;
-use api_compat::json::view::View;
 use api_compat::swarm::task_archive::STAT;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::files::{FileMount, Storage};
@@ -24,6 +20,7 @@ use super::helper::{self, LABEL_PREFIX, TIMEOUT};
 use super::node_copies::has_running_user;
 use crate::Error;
 use crate::background::Periodic;
+use crate::helper_container::HelperContainer;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// How long an unused item is kept. It covers the time between an upload and its create, and a `down` followed by an `up`.
@@ -224,22 +221,15 @@ impl Files {
         before: &Cache,
         cache: &mut Cache,
     ) -> Result<(), Error> {
-        let listed = host
-            .within(TIMEOUT, host.list_containers(Some(labels::HELPER)))
-            .await?;
-        let listed = View::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
-        let helpers: Vec<_> = listed
-            .elements()
-            .filter(|item| is_helper(*item))
-            .map(ItemFields::of)
-            .collect();
-        for item in helpers {
-            let label = item.label(labels::HELPER).unwrap_or_default().to_owned();
-            if label.starts_with(LABEL_PREFIX) && !self.helpers.contains(&label) {
-                if before.helpers.contains(&label) {
-                    helper::remove(host, &item.id, &item.image_id).await;
+        for listed in host
+            .within(TIMEOUT, HelperContainer::list(host, None))
+            .await?
+        {
+            if listed.label.starts_with(LABEL_PREFIX) && !self.helpers.contains(&listed.label) {
+                if before.helpers.contains(&listed.label) {
+                    helper::remove(host, &listed.id, &listed.image).await;
                 }
-                cache.helpers.insert(label);
+                cache.helpers.insert(listed.label);
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Reads and writes one directory of a node through a helper: a container that is never started.
+//! Reads and writes one directory of a node through a [helper container](crate::helper_container).
 //!
 //! The directory has `content`, which containers bind, and `seed` and `mount-points`, which describe it.
 
@@ -6,21 +6,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::ApiVersion;
-use api_compat::extensions::labels;
 use api_compat::swarm::task_archive;
 use flotilla_engine::{Host, Removal};
+use flotilla_model::RequestId;
 use flotilla_model::files::{Content, Entry, Hasher, Manifest, Storage, Totals, paths};
-use flotilla_model::{ContainerId, RequestId};
 use flotilla_planner::files::seeding::{Seed, Update};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
-use flotilla_transport::{Body, empty};
+use flotilla_transport::Body;
 use futures_util::{Stream, TryStreamExt as _};
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::StatusCode;
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -28,9 +24,8 @@ use super::Files;
 use super::archive::{Archive, write_header, write_padding};
 use super::store::Source;
 use super::stream::{Reader, STALL_TIMEOUT, Writer, failed};
-use crate::engine_calls::create_helper;
+use crate::helper_container::{HelperContainer, UploadSize};
 use crate::images::moved_tags::import_empty_image;
-use crate::images::transfer::refusal;
 use crate::{Error, Mark};
 
 /// The start of these helpers' labels.
@@ -46,8 +41,7 @@ const JSON_MAX_BYTES: u64 = 1 << 20;
 
 /// A helper container. If it is not closed, it is removed in the background.
 pub(super) struct Helper {
-    host: Arc<Host>,
-    container: ContainerId,
+    container: HelperContainer,
     /// `None` once it is removed.
     image: Option<String>,
     /// Relative to the helper's root.
@@ -95,7 +89,7 @@ impl Files {
     async fn open(
         &self,
         host: &Arc<Host>,
-        mut config: Value,
+        config: Value,
         directory: String,
     ) -> Result<Helper, Error> {
         // As long as a task's ID, which `is_helper` accepts.
@@ -106,16 +100,16 @@ impl Files {
         label.truncate(25);
         let in_use = self.helpers.mark(label.clone());
         let image = host.within(TIMEOUT, import_empty_image(host, None)).await?;
-        config["NetworkMode"] = json!("none");
-        let body = json!({"Image": image, "Cmd": ["-"], "Labels": {labels::HELPER: label}, "HostConfig": config});
         let created = host
-            .within(TIMEOUT, create_helper(host, body.to_string().into()))
+            .within(
+                TIMEOUT,
+                HelperContainer::create(host, &image, &label, config),
+            )
             .await;
         if created.is_err() {
             drop(host.within(TIMEOUT, host.remove_image(&image)).await);
         }
         Ok(Helper {
-            host: Arc::clone(host),
             container: created?,
             image: Some(image),
             directory,
@@ -161,15 +155,15 @@ impl Helper {
 
     /// Returns true if the content has this path.
     pub(super) async fn has(&self, path: &str) -> Result<bool, Error> {
-        let stat = self.host.stat_path(
-            &self.container,
+        let stat = self.container.host.stat_path(
+            &self.container.id,
             &paths::join(&format!("/{}/content", self.directory), path),
         );
-        let reply = self.host.within(TIMEOUT, stat).await?;
+        let reply = self.container.host.within(TIMEOUT, stat).await?;
         if reply.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        reply.error_for_status(&self.host.info.name)?;
+        reply.error_for_status(&self.container.host.info.name)?;
         Ok(true)
     }
 
@@ -178,7 +172,7 @@ impl Helper {
         let missing = || {
             failed(format!(
                 "the files are missing on node {}",
-                self.host.info.name
+                self.container.host.info.name
             ))
         };
         self.download("content").await?.ok_or_else(missing)
@@ -271,27 +265,21 @@ impl Helper {
     /// Removes the container, so that it does not keep its volume in use.
     pub(super) async fn close(mut self) {
         if let Some(image) = self.image.take() {
-            remove(&self.host, &self.container.to_string(), &image).await;
+            remove(&self.container.host, &self.container.id.to_string(), &image).await;
         }
     }
 
     async fn download(&self, name: &str) -> Result<Option<Body>, Error> {
-        let target = format!(
-            "/containers/{}/archive?path=/{}/{name}",
-            self.container, self.directory
-        );
-        let request = self
-            .host
-            .send(ApiVersion::MAX, &target, Request::new(empty()));
+        let path = format!("/{}/{name}", self.directory);
         match self
-            .succeeded(self.host.within(TIMEOUT, request).await?)
+            .container
+            .host
+            .within(TIMEOUT, self.container.download(&path))
             .await
         {
-            Ok(reply) => Ok(Some(reply.into_body().map_err(Into::into).boxed_unsync())),
+            Ok(body) => Ok(Some(body.map_err(Into::into).boxed_unsync())),
             // The second is the error for a directory that was erased.
-            Err(error) if error.is_not_found() || error.to_string().contains("not a directory") => {
-                Ok(None)
-            }
+            Err(error) if error.is_not_found() || error.has_message("not a directory") => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -301,38 +289,17 @@ impl Helper {
         body: Body,
         writing: impl Future<Output = Result<Writer, Error>>,
     ) -> Result<(), Error> {
-        let mut request = Request::new(body);
-        *request.method_mut() = Method::PUT;
-        request
-            .headers_mut()
-            .insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
-        let target = format!("/containers/{}/archive?path=%2F", self.container);
         let writing = async {
             let mut writer = writing.await?;
             writer.write(&task_archive::END).await?;
             writer.finish().await?;
             tokio::time::sleep(STALL_TIMEOUT).await;
-            Err(self.host.timeout_error(STALL_TIMEOUT))?
+            Err(self.container.host.timeout_error(STALL_TIMEOUT))?
         };
-        let reply = tokio::select! {
+        tokio::select! {
             biased;
-            reply = self.host.send_large(ApiVersion::MAX, &target, request) => reply?,
-            error = writing => return error,
-        };
-        Ok(self.succeeded(reply).await.map(drop)?)
-    }
-
-    async fn succeeded(
-        &self,
-        reply: Response<Incoming>,
-    ) -> Result<Response<Incoming>, flotilla_engine::Error> {
-        match reply.status() {
-            StatusCode::OK => Ok(reply),
-            status => Err(flotilla_engine::Error::Refused {
-                node: self.host.info.name.clone(),
-                status,
-                message: refusal(reply).await,
-            }),
+            uploaded = self.container.upload("/", body, UploadSize::Large) => Ok(uploaded?),
+            error = writing => error,
         }
     }
 }
@@ -340,7 +307,10 @@ impl Helper {
 impl Drop for Helper {
     fn drop(&mut self) {
         if let Some(image) = self.image.take() {
-            let (host, container) = (Arc::clone(&self.host), self.container.to_string());
+            let (host, container) = (
+                Arc::clone(&self.container.host),
+                self.container.id.to_string(),
+            );
             spawn_detached(tracing::debug_span!("helper"), async move {
                 remove(&host, &container, &image).await
             });

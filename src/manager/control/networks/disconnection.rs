@@ -72,7 +72,7 @@ async fn disconnect(
     let change = host.change(container).await;
     let request = host.disconnect_network(&own.engine_id, &container);
     if let Err(error) = host.within(TIMEOUT, request).await
-        && !error.to_string().contains("is not connected to")
+        && !error.has_message("is not connected to")
     {
         return Err(error);
     }

@@ -20,27 +20,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::ApiVersion;
-use api_compat::containers::list_item::ItemFields;
-use api_compat::extensions::internal_objects::is_helper;
-use api_compat::extensions::labels::HELPER;
 use api_compat::json::view::View;
-use api_compat::protocol::query::Query;
 use api_compat::swarm::{task_archive, task_files};
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Error, Host, Removal, StartOutcome};
 use flotilla_model::{ContainerId, TaskId};
 use flotilla_transport::{Body, BoxError};
 use futures_util::stream::{self, StreamExt as _};
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
-use crate::engine_calls::create_helper;
-use crate::images::transfer::refusal;
+use crate::helper_container::{HelperContainer, UploadSize};
 
 /// The volume's mount point in a helper.
 const IN_HELPER: &str = "/flotilla-files";
@@ -64,6 +57,19 @@ pub(crate) struct Upload {
     pub(crate) modified: u64,
 }
 
+/// The arguments for creating the helpers of one task.
+struct HelperSpec {
+    image: String,
+    label: String,
+    host_config: serde_json::Value,
+}
+
+impl HelperSpec {
+    async fn create(&self, host: &Arc<Host>) -> Result<HelperContainer, Error> {
+        HelperContainer::create(host, &self.image, &self.label, self.host_config.clone()).await
+    }
+}
+
 /// An upload that stays open until it is released.
 type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
@@ -83,12 +89,11 @@ impl Upload {
         start: impl Future<Output = Result<StartOutcome, Error>>,
         cluster: &str,
     ) -> Result<StartOutcome, Error> {
-        let body = self.helper(host, container, cluster).await?;
-        let (written, read) =
-            tokio::try_join!(create_helper(host, body.clone()), create_helper(host, body))?;
-        let (hold, mut sending) = send(host, written, self.archive.clone());
+        let spec = self.helper_spec(host, container, cluster).await?;
+        let (written, read) = tokio::try_join!(spec.create(host), spec.create(host))?;
+        let (hold, mut sending) = send(written.clone(), self.archive.clone());
         let starting = async {
-            self.until_uploaded(host, read).await?;
+            self.until_uploaded(host, read.id).await?;
             start.await
         };
         let (started, is_sent) = tokio::select! {
@@ -96,14 +101,13 @@ impl Upload {
             sent = &mut sending => (Err(sent.err().unwrap_or_else(|| interrupted(host))), true),
             started = starting => (started, false),
         };
-        let node = Arc::clone(host);
         flotilla_runtime::spawn::spawn_detached(tracing::debug_span!("files"), async move {
             drop(hold);
             if !is_sent {
                 let _ = tokio::time::timeout(TIMEOUT, sending).await;
             }
             for helper in [written, read] {
-                remove_helper(&node, helper).await;
+                remove_helper(helper).await;
             }
         });
         match started {
@@ -119,22 +123,22 @@ impl Upload {
         container: ContainerId,
         cluster: &str,
     ) -> Result<(), Error> {
-        let body = self.helper(host, container, cluster).await?;
-        let helper = create_helper(host, body).await?;
-        let (hold, sending) = send(host, helper, self.archive);
+        let spec = self.helper_spec(host, container, cluster).await?;
+        let helper = spec.create(host).await?;
+        let (hold, sending) = send(helper.clone(), self.archive);
         drop(hold);
         let sent = sending.await;
-        remove_helper(host, helper).await;
+        remove_helper(helper).await;
         sent
     }
 
-    /// Builds a helper's create body. It uses the task's image, which the node already has.
-    async fn helper(
+    /// Describes a helper for the task. It uses the task's image, which the node already has.
+    async fn helper_spec(
         &self,
         host: &Host,
         container: ContainerId,
         cluster: &str,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<HelperSpec, Error> {
         let inspect = host.inspect_container(&container).await?;
         let inspect = View::parse(&inspect).map_err(|why| host.client.invalid_response(why))?;
         // The engine would otherwise create and populate anonymous volumes for these paths.
@@ -142,17 +146,14 @@ impl Upload {
         let volumes = volumes.into_iter().flat_map(|all| all.members());
         let covered = volumes.map(|volume| (volume.key.into_owned(), String::new().into()));
         let volume = task_files::volume_of(&self.task.to_string());
-        let body = serde_json::json!({
-            "Image": inspect.text_of("Image"),
-            "Cmd": ["-"],
-            "Labels": {HELPER: self.task},
-            "HostConfig": {
-                "NetworkMode": "none",
+        Ok(HelperSpec {
+            image: inspect.text_of("Image").into_owned(),
+            label: self.task.to_string(),
+            host_config: serde_json::json!({
                 "Mounts": [task_files::volume_mount(&volume, IN_HELPER, cluster)],
                 "Tmpfs": covered.collect::<serde_json::Map<_, _>>(),
-            },
-        });
-        Ok(Bytes::from(body.to_string()))
+            }),
+        })
     }
 
     /// Waits until a helper has all files.
@@ -176,7 +177,7 @@ impl Upload {
 }
 
 /// Uploads an archive into a helper. The upload ends once the first value is dropped.
-fn send(host: &Arc<Host>, helper: ContainerId, archive: Bytes) -> (oneshot::Sender<()>, Sending) {
+fn send(helper: HelperContainer, archive: Bytes) -> (oneshot::Sender<()>, Sending) {
     let (hold, held) = oneshot::channel::<()>();
     let end = stream::once(async move {
         // The sender is only ever dropped, so an error is expected.
@@ -186,25 +187,7 @@ fn send(host: &Arc<Host>, helper: ContainerId, archive: Bytes) -> (oneshot::Send
     let parts = stream::iter([archive]).chain(end);
     let parts = parts.map(|part| Ok::<_, BoxError>(Frame::data(part)));
     let body: Body = StreamBody::new(parts).boxed_unsync();
-    let mut request = Request::new(body);
-    *request.method_mut() = Method::PUT;
-    let tar = HeaderValue::from_static("application/x-tar");
-    request.headers_mut().insert(CONTENT_TYPE, tar);
-    let mut query = Query::default();
-    query.set("path", IN_HELPER);
-    let target = format!("/containers/{helper}/archive?{}", query.encode());
-    let host = Arc::clone(host);
-    let sending = async move {
-        let reply = host.send(ApiVersion::MAX, &target, request).await?;
-        match reply.status() {
-            StatusCode::OK => Ok(()),
-            status => Err(Error::Refused {
-                node: host.info.name.clone(),
-                status,
-                message: refusal(reply).await,
-            }),
-        }
-    };
+    let sending = async move { helper.upload(IN_HELPER, body, UploadSize::Small).await };
     (hold, Box::pin(sending))
 }
 
@@ -214,7 +197,7 @@ fn lacks_files(outcome: &StartOutcome) -> bool {
         if error.status == StatusCode::NOT_FOUND && error.message.contains("cannot access path"))
 }
 
-/// Returns the upload has ended too early. The start is tried again.
+/// Returns the error for an upload that has ended too early. The start is tried again.
 fn interrupted(host: &Host) -> Error {
     Error::Unreachable {
         node: host.info.name.clone(),
@@ -224,21 +207,16 @@ fn interrupted(host: &Host) -> Error {
 
 /// Removes the volume of a task, and the helpers that a manager has left.
 pub(crate) async fn remove_files(host: &Host, task: TaskId) -> Result<(), Error> {
-    let label = format!("{HELPER}={task}");
-    let listed = host.list_containers(Some(&label)).await?;
-    let listed = View::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
-    for helper in listed.elements() {
-        if is_helper(helper) {
-            let id = ItemFields::of(helper).id;
-            let removal = host.remove_container(&id, Removal::ForceWithVolumes);
-            host.within(TIMEOUT, removal).await?;
-        }
+    for helper in HelperContainer::list(host, Some(&task.to_string())).await? {
+        let removal = host.remove_container(&helper.id, Removal::ForceWithVolumes);
+        host.within(TIMEOUT, removal).await?;
     }
     let volume = task_files::volume_of(&task.to_string());
     host.within(TIMEOUT, host.remove_volume(&volume)).await
 }
 
-async fn remove_helper(host: &Host, helper: ContainerId) {
+async fn remove_helper(helper: HelperContainer) {
+    let HelperContainer { host, id: helper } = helper;
     let removal = host.remove_container(&helper, Removal::ForceWithVolumes);
     if let Err(error) = host.within(TIMEOUT, removal).await {
         tracing::debug!(%helper, %error, "a helper stays until its task is removed");

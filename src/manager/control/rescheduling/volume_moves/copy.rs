@@ -6,18 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api_compat::ApiVersion;
 use flotilla_engine::Host;
-use flotilla_model::ContainerId;
-use flotilla_transport::{Body, empty};
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use flotilla_transport::Body;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
 use super::digest::{Digest, Reader};
-use crate::images::transfer::{archive, refusal};
+use super::error::MoveError;
+use crate::helper_container::{HelperContainer, UploadSize};
+use crate::images::transfer::archive;
 use crate::tar_stream::BadArchive;
 
 /// Timeout for an engine to begin an archive.
@@ -34,85 +32,67 @@ pub(super) struct Progress {
     pub(super) checked: AtomicU64,
 }
 
-/// A volume as a helper sees it.
-pub(super) struct Place<'a> {
-    pub(super) host: &'a Arc<Host>,
-    pub(super) helper: ContainerId,
-}
-
 /// Copies the volume with this number, and checks it.
 pub(super) async fn copy(
-    from: &Place<'_>,
-    to: &Place<'_>,
+    from: &HelperContainer,
+    to: &HelperContainer,
     number: usize,
     progress: &Arc<Progress>,
-) -> Result<(), String> {
+) -> Result<(), MoveError> {
     let sent = abort_if_stalled(&progress.copied, send(from, to, number, progress)).await?;
     let arrived = abort_if_stalled(&progress.checked, target_digest(to, number, progress)).await?;
     if sent == arrived {
         return Ok(());
     }
-    Err(format!(
-        "the copy differs from its source: {} files, directories and links of {}",
-        arrived.entries, sent.entries
-    ))
+    Err(MoveError::CopyDiffers {
+        arrived: arrived.entries,
+        sent: sent.entries,
+    })
 }
 
 async fn send(
-    from: &Place<'_>,
-    to: &Place<'_>,
+    from: &HelperContainer,
+    to: &HelperContainer,
     number: usize,
     progress: &Arc<Progress>,
-) -> Result<Digest, String> {
+) -> Result<Digest, MoveError> {
     let sent = open(from, number).await?;
     let broken = Arc::new(OnceLock::new());
-    let body = archive(sent.into_body(), Arc::clone(from.host), Arc::clone(&broken));
+    let body = archive(sent, Arc::clone(&from.host), Arc::clone(&broken));
     let (body, tally) = with_digest(body, Arc::clone(progress), |progress| &progress.copied);
-    let mut request = Request::new(body);
-    *request.method_mut() = Method::PUT;
-    let tar = HeaderValue::from_static("application/x-tar");
-    request.headers_mut().insert(CONTENT_TYPE, tar);
     // The archive includes the volume's root directory, to preserve its owner and mode.
-    let target = format!("/containers/{}/archive?path=%2F", to.helper);
-    let reply = to.host.send_large(ApiVersion::MAX, &target, request).await;
+    let uploaded = to.upload("/", body, UploadSize::Large).await;
     if let Some(why) = broken.get() {
-        return Err(format!("{}: {why}", from.host.info.name));
+        return Err(MoveError::on(&from.host, why.as_str()));
     }
-    let reply = reply.map_err(|error| error.to_string())?;
-    succeeded(to.host, reply).await?;
-    finish(&tally, from.host)
+    uploaded.map_err(|error| MoveError::of_request(&to.host, error))?;
+    finish(&tally, &from.host)
 }
 
 /// Returns the digest of the target volume.
 async fn target_digest(
-    to: &Place<'_>,
+    to: &HelperContainer,
     number: usize,
     progress: &Arc<Progress>,
-) -> Result<Digest, String> {
-    let body = open(to, number).await?.into_body();
+) -> Result<Digest, MoveError> {
+    let body = open(to, number).await?;
     let broken = Arc::new(OnceLock::new());
-    let body = archive(body, Arc::clone(to.host), Arc::clone(&broken));
+    let body = archive(body, Arc::clone(&to.host), Arc::clone(&broken));
     let (mut body, tally) = with_digest(body, Arc::clone(progress), |progress| &progress.checked);
     while let Some(frame) = body.frame().await {
-        frame.map_err(|error| format!("{}: {error}", to.host.info.name))?;
+        frame.map_err(|error| MoveError::on(&to.host, error))?;
     }
-    finish(&tally, to.host)
+    finish(&tally, &to.host)
 }
 
 /// Requests a volume's archive from an engine.
-async fn open(place: &Place<'_>, number: usize) -> Result<Response<Incoming>, String> {
-    let Place { host, helper } = place;
-    let target = format!("/containers/{helper}/archive?path=%2F{number}");
-    let request = host.send(ApiVersion::MAX, &target, Request::new(empty()));
-    let reply = host.within(START_TIMEOUT, request).await;
-    succeeded(host, reply.map_err(|error| error.to_string())?).await
-}
-
-async fn succeeded(host: &Host, reply: Response<Incoming>) -> Result<Response<Incoming>, String> {
-    match reply.status() {
-        StatusCode::OK => Ok(reply),
-        _ => Err(format!("{}: {}", host.info.name, refusal(reply).await)),
-    }
+async fn open(helper: &HelperContainer, number: usize) -> Result<Incoming, MoveError> {
+    let path = format!("/{number}");
+    let archive = helper
+        .host
+        .within(START_TIMEOUT, helper.download(&path))
+        .await;
+    archive.map_err(|error| MoveError::of_request(&helper.host, error))
 }
 
 /// The digest state of a stream, or its parse error.
@@ -140,17 +120,17 @@ fn with_digest(
     (body.boxed_unsync(), tally)
 }
 
-fn finish(tally: &DigestState, host: &Host) -> Result<Digest, String> {
+fn finish(tally: &DigestState, host: &Host) -> Result<Digest, MoveError> {
     let read = std::mem::replace(&mut *tally.lock(), Err(BadArchive::Truncated));
     let digest = read.and_then(Reader::finish);
-    digest.map_err(|bad| format!("{}: {bad}", host.info.name))
+    digest.map_err(|bad| MoveError::on(host, bad))
 }
 
 /// Aborts `work` if it stops making progress.
 async fn abort_if_stalled<T>(
     moved: &AtomicU64,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+    work: impl Future<Output = Result<T, MoveError>>,
+) -> Result<T, MoveError> {
     let watch = async {
         loop {
             let before = moved.load(Ordering::Relaxed);
@@ -163,6 +143,6 @@ async fn abort_if_stalled<T>(
     tokio::select! {
         biased;
         done = work => done,
-        () = watch => Err(format!("nothing was copied for {}s", STALL_TIMEOUT.as_secs())),
+        () = watch => Err(MoveError::Stalled(STALL_TIMEOUT)),
     }
 }

@@ -1,21 +1,16 @@
-//! Helper containers, through which an engine reads and writes volumes as archives.
+//! The [helper containers](crate::helper_container) of volume moves.
 //!
-//! A helper has an empty image and mounts its volumes at `/0`, `/1` and so on. A label hides it from lists. A deferred
-//! job removes it after the move, even if the manager fails.
-//!
-//! **Invariant**: a helper is never started.
+//! A helper has an empty image and mounts its volumes at `/0`, `/1` and so on. A deferred job
+//! removes it after the move, even if the manager fails.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::containers::list_item::ItemFields;
-use api_compat::extensions::internal_objects::is_helper;
-use api_compat::extensions::labels;
-use api_compat::json::view::View;
 use flotilla_engine::{Error, Host, Removal};
-use flotilla_model::{ContainerId, RequestId};
+use flotilla_model::RequestId;
 
-use crate::engine_calls::create_helper;
+use crate::helper_container::HelperContainer;
 use crate::images::moved_tags::import_empty_image;
 
 /// Timeout for creating or removing a helper.
@@ -30,11 +25,11 @@ pub(super) enum Access {
 
 /// Creates a helper for the volumes of a move.
 pub(super) async fn create_on_engine(
-    host: &Host,
+    host: &Arc<Host>,
     id: RequestId,
     volumes: &BTreeSet<String>,
     access: Access,
-) -> Result<ContainerId, Error> {
+) -> Result<HelperContainer, Error> {
     let image = import_empty_image(host, None).await?;
     let mounts = volumes.iter().enumerate().map(|(number, volume)| {
         serde_json::json!({
@@ -45,28 +40,22 @@ pub(super) async fn create_on_engine(
             "VolumeOptions": {"NoCopy": true},
         })
     });
-    let body = serde_json::json!({
-        "Image": image,
-        "Cmd": ["-"],
-        "Labels": {labels::HELPER: id},
-        "HostConfig": {"NetworkMode": "none", "Mounts": mounts.collect::<Vec<_>>()},
-    });
-    in_time(host, create_helper(host, body.to_string().into())).await
+    let host_config = serde_json::json!({"Mounts": mounts.collect::<Vec<_>>()});
+    in_time(
+        host,
+        HelperContainer::create(host, &image, &id.to_string(), host_config),
+    )
+    .await
 }
 
 /// Removes the helpers of an engine that copy volumes, except those of the moves in `needed`.
 pub(super) async fn remove_all(host: &Host, needed: &BTreeSet<String>) -> Result<(), Error> {
-    let listed = in_time(host, host.list_containers(Some(labels::HELPER))).await?;
-    let listed = View::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
-    for item in listed.elements() {
-        let head = ItemFields::of(item);
-        // Helpers of tasks have other IDs.
-        let id = head.label(labels::HELPER);
-        let is_left = id.is_some_and(|id| id.parse::<RequestId>().is_ok() && !needed.contains(id));
-        if is_left && is_helper(item) {
-            in_time(host, host.remove_container(&head.id, Removal::Force)).await?;
+    for helper in in_time(host, HelperContainer::list(host, None)).await? {
+        // The helpers of tasks and uploads have other labels.
+        if helper.label.parse::<RequestId>().is_ok() && !needed.contains(&helper.label) {
+            in_time(host, host.remove_container(&helper.id, Removal::Force)).await?;
             // Another helper may have the same image, which is then removed with that one.
-            let _ = in_time(host, host.remove_image(&head.image_id)).await;
+            let _ = in_time(host, host.remove_image(&helper.image)).await;
         }
     }
     Ok(())

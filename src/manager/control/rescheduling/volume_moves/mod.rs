@@ -17,6 +17,7 @@
 
 mod copy;
 mod digest;
+mod error;
 mod helper;
 mod keepers;
 mod users;
@@ -46,7 +47,8 @@ use crate::containers::create_spec::CreateSpec;
 use crate::engine_calls::stop;
 use crate::job_error::JobError;
 use crate::leader::term::Term;
-use copy::{Place, Progress};
+use copy::Progress;
+use error::MoveError;
 use helper::{Access, in_time};
 use keepers::protected;
 
@@ -280,11 +282,12 @@ impl Rescheduler {
             if phase == Some(VolumeMovePhase::Moved) {
                 let to = self.core.view(|view| view.node_name(moving.to));
                 tracing::info!(volumes = ?moving.volumes, from = %host.info.name, %to, "volumes were moved");
-            } else if let Err(why) = carried {
+            } else if let Err(error) = carried {
                 // The next leader copies again.
                 if term.log.is_over() {
                     return Err(JobError::Pending("the term has ended"));
                 }
+                let why = error.to_string();
                 tracing::warn!(volumes = ?moving.volumes, why, "volume move aborted");
                 self.core
                     .commit(Command::AbortVolumeMove { id, why })
@@ -304,11 +307,11 @@ impl Rescheduler {
     async fn unless_aborted(
         &self,
         id: RequestId,
-        part: impl Future<Output = Result<(), String>>,
-    ) -> Result<(), String> {
+        part: impl Future<Output = Result<(), MoveError>>,
+    ) -> Result<(), MoveError> {
         tokio::select! {
             biased;
-            () = self.until_not_copying(id) => Err("the move was aborted".to_owned()),
+            () = self.until_not_copying(id) => Err(MoveError::Aborted),
             done = part => done,
         }
     }
@@ -327,12 +330,9 @@ impl Rescheduler {
         moving: &VolumeMove,
         from: &Arc<Host>,
         progress: &Arc<Progress>,
-    ) -> Result<(), String> {
-        let to = self.host_of(moving.to).map_err(|error| error.to_string())?;
-        let bringing = async {
-            let brought = self.transfer_images(moving, &to).await;
-            brought.map_err(|error| error.to_string())
-        };
+    ) -> Result<(), MoveError> {
+        let to = self.host_of(moving.to)?;
+        let bringing = async { Ok(self.transfer_images(moving, &to).await?) };
         self.unless_aborted(moving.id, bringing).await?;
         // The target's keeper starts while the containers still run, and stays until the move is over.
         let is_protected = !protected(&self.core.cluster(), moving.volumes.clone()).is_empty();
@@ -357,11 +357,8 @@ impl Rescheduler {
         [from, to]: [&Arc<Host>; 2],
         users: &users::Users,
         progress: &Arc<Progress>,
-    ) -> Result<(), String> {
-        let flushed = self
-            .flush(term, moving)
-            .await
-            .map_err(|error| error.to_string())?;
+    ) -> Result<(), MoveError> {
+        let flushed = self.flush(term, moving).await?;
         let rest = VolumeMove {
             volumes: &moving.volumes - &flushed,
             ..moving.clone()
@@ -369,8 +366,7 @@ impl Rescheduler {
         // The source may have rebooted without its disk since the move began, and may mount it at any time.
         let check_source = || async {
             let copied = protected(&self.core.cluster(), rest.volumes.clone());
-            let settled = self.core.settle_volumes(from, copied).await;
-            settled.map_err(|error| error.to_string())
+            self.core.settle_volumes(from, copied).await
         };
         if !rest.volumes.is_empty() {
             check_source().await?;
@@ -385,16 +381,12 @@ impl Rescheduler {
             .await
             .is_err()
         {
-            return Err("one of the containers is being changed".to_owned());
+            return Err(MoveError::ContainerBusy);
         }
         if users::of(from, &moving.volumes).await? != *users {
-            return Err(format!(
-                "a container that mounts them has run on {} meanwhile",
-                from.info.name
-            ));
+            return Err(MoveError::RanMeanwhile(from.info.name.clone()));
         }
-        let switched = self.switch_over(term, moving, &flushed).await;
-        switched.map_err(|error| error.to_string())
+        Ok(self.switch_over(term, moving, &flushed).await?)
     }
 
     /// Copies volumes through the manager.
@@ -403,29 +395,24 @@ impl Rescheduler {
         moving: &VolumeMove,
         [from, to]: [&Arc<Host>; 2],
         progress: &Arc<Progress>,
-    ) -> Result<(), String> {
-        let failed =
-            |host: &Host, error: flotilla_engine::Error| format!("{}: {error}", host.info.name);
+    ) -> Result<(), MoveError> {
         // A former leader may have left helpers behind.
         for host in [from, to] {
             let needed = self.moves_with_helpers(Some(moving.id));
             let removed = helper::remove_all(host, &needed).await;
-            removed.map_err(|error| failed(host, error))?;
+            removed.map_err(|error| MoveError::on(host, error))?;
         }
         let source = helper::create_on_engine(from, moving.id, &moving.volumes, Access::Read).await;
-        let source = Place {
-            host: from,
-            helper: source.map_err(|error| failed(from, error))?,
-        };
+        let source = source.map_err(|error| MoveError::on(from, error))?;
         self.create_empty_volumes(moving, to).await?;
         let target = helper::create_on_engine(to, moving.id, &moving.volumes, Access::Write).await;
-        let target = Place {
-            host: to,
-            helper: target.map_err(|error| failed(to, error))?,
-        };
+        let target = target.map_err(|error| MoveError::on(to, error))?;
         for (number, volume) in moving.volumes.iter().enumerate() {
             let copied = copy::copy(&source, &target, number, progress).await;
-            copied.map_err(|why| format!("volume {volume}: {why}"))?;
+            copied.map_err(|error| MoveError::Volume {
+                volume: volume.clone(),
+                source: Box::new(error),
+            })?;
         }
         Ok(())
     }
@@ -435,19 +422,18 @@ impl Rescheduler {
         &self,
         moving: &VolumeMove,
         from: &Arc<Host>,
-    ) -> Result<users::Users, String> {
+    ) -> Result<users::Users, MoveError> {
         let cluster = self.core.cluster();
         let placements = moving.running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
         let ids = Vec::from_iter(placements.filter_map(|placement| placement.container));
         join_all(ids.iter().map(|id| stop(from, *id))).await;
         for id in ids {
-            let kept = self.core.keep_stopped(from, id).await;
-            kept.map_err(|error| error.to_string())?;
+            self.core.keep_stopped(from, id).await?;
         }
         let users = users::of(from, &moving.volumes).await?;
         match users::running(&users) {
-            Some(name) => Err(format!("container {name} runs on with them")),
+            Some(name) => Err(MoveError::StillRunning(name.to_owned())),
             None => Ok(users),
         }
     }
@@ -457,20 +443,16 @@ impl Rescheduler {
         &self,
         moving: &VolumeMove,
         to: &Arc<Host>,
-    ) -> Result<(), String> {
+    ) -> Result<(), MoveError> {
         let cluster = self.core.cluster();
         let _guard = self.volumes.lock_for_creation(to.info.id).await;
         for name in &moving.volumes {
             let record = cluster.volume(name);
             let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
             let removed = in_time(to, to.remove_volume(name)).await;
-            removed.map_err(|error| format!("{}: {error}", to.info.name))?;
-            match self.volumes.create_volume(&spec, to).await {
-                Ok(None) => {}
-                Ok(Some(refused)) => {
-                    return Err(format!("{}: {}", to.info.name, refused.message()));
-                }
-                Err(error) => return Err(error.to_string()),
+            removed.map_err(|error| MoveError::on(to, error))?;
+            if let Some(refused) = self.volumes.create_volume(&spec, to).await? {
+                return Err(MoveError::on(to, refused.message()));
             }
         }
         Ok(())

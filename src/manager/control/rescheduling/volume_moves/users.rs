@@ -8,6 +8,7 @@ use api_compat::containers::list_item::ItemFields;
 use api_compat::json::view::View;
 use flotilla_engine::Host;
 
+use super::error::MoveError;
 use super::helper::in_time;
 
 /// The users of volumes, by ID.
@@ -31,21 +32,18 @@ pub(super) fn running(users: &Users) -> Option<&str> {
 }
 
 /// Asks an engine for the users of volumes.
-pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users, String> {
-    let unreadable = |error: api_compat::json::view::Malformed| error.to_string();
-    let listed = in_time(host, host.list_containers(None)).await;
-    let listed = listed.map_err(|error| error.to_string())?;
+pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users, MoveError> {
+    let listed = in_time(host, host.list_containers(None)).await?;
     let mut users = Users::new();
-    for item in View::parse(&listed).map_err(unreadable)?.elements() {
+    for item in View::parse(&listed)?.elements() {
         let head = ItemFields::of(item);
         let mut mounts = head.mounts.iter();
         let is_user = mounts.any(|mount| volumes.contains(&*mount.name));
         if !is_user || api_compat::extensions::internal_objects::is_helper(item) {
             continue;
         }
-        let seen = in_time(host, host.inspect_container(&head.id)).await;
-        let seen = seen.map_err(|error| error.to_string())?;
-        let seen = View::parse(&seen).map_err(unreadable)?;
+        let seen = in_time(host, host.inspect_container(&head.id)).await?;
+        let seen = View::parse(&seen)?;
         let state = seen.get("State");
         let is_running = state.and_then(|state| state.get("Running")?.bool());
         let started = state.map(|state| state.text_of("StartedAt").into_owned());
