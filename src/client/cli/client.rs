@@ -2,9 +2,8 @@
 //!
 //! **Invariant**: every wait has a timeout. Connection errors name the address and explain how to change it.
 
-use std::future::Future;
+use std::future::{Future, pending};
 use std::io::{self, Write};
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,12 +11,13 @@ use bytes::Bytes;
 use flotilla_model::Endpoint;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
-use flotilla_transport::{Connection, Dial, DialFactory as _, Transports, io_cause};
-use futures_util::future::{Either, select};
+use flotilla_runtime::wait::either;
+use flotilla_transport::{Body, Connection, Dial, DialFactory as _, Transports, full, io_cause};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -159,8 +159,8 @@ impl Client {
             }
             Ok((parts.status, Bytes::new()))
         };
-        let result = match self.connect().await {
-            Ok(stream) => exchange(stream, request, self.timeout, read).await,
+        let result = match self.open(pending).await {
+            Ok(sender) => exchange(sender, request, self.timeout, read).await,
             Err(error) => Err(error),
         };
         self.check_status(result)?;
@@ -176,11 +176,8 @@ impl Client {
         request: Request<Incoming>,
     ) -> Result<Response<Incoming>, Error> {
         let round_trip = async {
-            let stream = TokioIo::new(self.connect().await?);
-            let handshake = hyper::client::conn::http1::handshake(stream).await;
-            let (mut sender, connection) = handshake.map_err(|error| io_cause(&error))?;
-            // Connection errors surface in the response.
-            spawn_detached(tracing::Span::none(), async { drop(connection.await) });
+            let mut sender = self.open(pending).await?;
+            let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
             sender
                 .send_request(request)
                 .await
@@ -205,22 +202,17 @@ impl Client {
             let status = response.status();
             Ok((status, read_body(response.into_body()).await?))
         };
-        let result = match self.connect().await {
-            Ok(stream) => {
-                with_timeout(self.timeout, exchange(stream, request, self.timeout, read)).await
+        let result = match self.open(pending).await {
+            Ok(sender) => {
+                with_timeout(self.timeout, exchange(sender, request, self.timeout, read)).await
             }
             Err(error) => Err(error),
         };
         self.check_status(result)
     }
 
-    fn request(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Request<Full<Bytes>>, Error> {
-        let mut request = Request::new(Full::new(body));
+    fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Request<Body>, Error> {
+        let mut request = Request::new(full(body));
         *request.method_mut() = method;
         *request.uri_mut() = path.parse().map_err(|_| self.not_a_manager())?;
         let headers = request.headers_mut();
@@ -245,7 +237,23 @@ impl Client {
         }
     }
 
-    /// Opens a connection.
+    /// Opens an HTTP connection. It lasts until its sender and its last response are dropped, or until the signal that
+    /// `cancellation` returns.
+    pub(super) async fn open<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        cancellation: impl FnOnce() -> F,
+    ) -> io::Result<SendRequest<Body>> {
+        let handshake = http1::handshake(TokioIo::new(self.connect().await?)).await;
+        let (sender, connection) = handshake.map_err(|error| io_cause(&error))?;
+        // Connection errors surface in the response.
+        spawn_detached(
+            tracing::Span::none(),
+            either(cancellation(), connection.with_upgrades()),
+        );
+        Ok(sender)
+    }
+
+    /// Opens a byte stream.
     pub(super) async fn connect(&self) -> io::Result<Connection> {
         match &self.address.endpoint {
             Endpoint::Unix(path) => {
@@ -316,27 +324,18 @@ async fn next_frame(body: &mut Incoming) -> io::Result<Option<Bytes>> {
 
 /// Sends a request and passes the response to `read`.
 async fn exchange<T>(
-    stream: Connection,
-    request: Request<Full<Bytes>>,
+    mut sender: SendRequest<Body>,
+    request: Request<Body>,
     timeout: Duration,
     read: impl AsyncFnOnce(Response<Incoming>) -> io::Result<T>,
 ) -> io::Result<T> {
-    let stream = TokioIo::new(stream);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
-        .await
-        .map_err(|error| io_cause(&error))?;
-    let round_trip = pin!(async move {
-        let response = with_timeout(timeout, async {
-            let response = sender.send_request(request).await;
-            response.map_err(|error| io_cause(&error))
-        });
-        read(response.await?).await
-    });
-    // The connection makes progress only while it is polled.
-    match select(round_trip, pin!(connection)).await {
-        Either::Left((result, _)) => result,
-        Either::Right((_, round_trip)) => round_trip.await,
-    }
+    let response = async {
+        sender
+            .send_request(request)
+            .await
+            .map_err(|error| io_cause(&error))
+    };
+    read(with_timeout(timeout, response).await?).await
 }
 
 pub(super) async fn with_timeout<T>(

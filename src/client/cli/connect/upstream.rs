@@ -7,13 +7,10 @@ use std::time::{Duration, Instant};
 use flotilla_model::Endpoint;
 use flotilla_model::admin_api::{MANAGERS, Manager};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_detached;
-use flotilla_runtime::wait::either;
 use flotilla_transport::{Body, Connection, empty, io_cause};
 use http::Request;
 use http::header::HOST;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -125,14 +122,7 @@ impl Upstream {
     }
 
     async fn open(&self) -> io::Result<SendRequest<Body>> {
-        let handshake = http1::handshake(TokioIo::new(self.dial().await?)).await;
-        let (sender, connection) = handshake.map_err(|error| io_cause(&error))?;
-        // Connection errors surface in the response.
-        spawn_detached(
-            tracing::Span::none(),
-            either(self.lost(), connection.with_upgrades()),
-        );
-        Ok(sender)
+        self.client.open(|| self.lost()).await
     }
 
     fn expire(&self) {
