@@ -96,7 +96,7 @@ pub const PROXY_PROTOCOL: &str = "com.flotilla.proxy-protocol";
 pub const BACKEND_PROTOCOL: &str = "com.flotilla.backend-protocol";
 /// The addresses and subnets of the proxies whose `X-Forwarded-*` headers reach the tasks of a service.
 pub const TRUSTED_PROXIES: &str = "com.flotilla.trusted-proxies";
-/// The address that the managers bind a service's published ports to.
+/// The only address on which nodes and managers open a service's published ports.
 pub const LISTEN: &str = "com.flotilla.listen";
 /// The connection draining timeout before a task stops, such as `30s`.
 pub const DRAIN: &str = "com.flotilla.drain";

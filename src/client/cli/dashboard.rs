@@ -27,7 +27,7 @@ pub struct Dashboard {
     #[arg(long, value_name = "ROLE", requires = "link", value_parser = role)]
     role: Option<Role>,
 
-    /// Shorthand for --role look
+    /// Shorthand for --role viewer
     #[arg(long, requires = "link", conflicts_with = "role")]
     read_only: bool,
 

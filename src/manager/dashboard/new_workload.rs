@@ -82,7 +82,7 @@ impl NewWorkload {
                 "Memory": self.memory_bytes,
             },
         });
-        // Service ports are published on the managers, so they reserve no host ports.
+        // The ingress opens the ports of services, so they reserve no host ports.
         for (_, target) in self.ports.iter().filter(|_| self.replicas.is_none()) {
             body["ExposedPorts"][format!("{target}/tcp")] = json!({});
             body["HostConfig"]["PortBindings"][format!("{target}/tcp")] = self.bindings(*target);

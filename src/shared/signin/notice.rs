@@ -70,7 +70,7 @@ impl Notice {
             Self::UsedLink(sign_in) => (S::FORBIDDEN, "This link is used, expired, or from another manager", advice(*sign_in)),
             Self::NotSignedIn(sign_in) => (S::FORBIDDEN, "You are not signed in", advice(*sign_in)),
             Self::CrossOrigin => (S::FORBIDDEN, "Cross-site request blocked", "The dashboard accepts requests from its own pages only.".into()),
-            Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not identify you", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
+            Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not identify you", "It must set X-Forwarded-User, and X-Flotilla-Role to viewer, operator or admin.".into()),
             Self::NoPage => (S::NOT_FOUND, "No such page", String::new()),
             Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not respond", escaped(why)),
         }

@@ -28,7 +28,7 @@ pub(super) fn of_service(service: &Value) -> Vec<String> {
 fn port(port: &Value) -> Option<String> {
     let number = &port["PublishedPort"];
     (port["PublishMode"] != "host").then(|| {
-        format!("port {number} is served on the managers only. The swarm keeps it on its own hosts until the service is removed there")
+        format!("port {number} is served by the managers, and by the nodes that the node-ingress setting selects. The swarm keeps the port on its own hosts until the service is removed there")
     })
 }
 

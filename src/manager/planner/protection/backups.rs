@@ -157,7 +157,7 @@ pub fn parse_location(
     region: Option<&str>,
 ) -> Result<Location, String> {
     let invalid = || {
-        format!("{text:?} is no repository: expected s3:https://HOST/BUCKET/PREFIX or NODE:/PATH")
+        format!("invalid repository {text:?}: expected s3:https://HOST/BUCKET/PREFIX or NODE:/PATH")
     };
     let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
     if !kind.eq_ignore_ascii_case("s3") {

@@ -12,7 +12,7 @@ use flotilla_state::TaskStep;
 use super::{ObservedTask, Plan, ServiceContext};
 use crate::view::View;
 
-/// Marks the oldest trequests removal in slots that exceed the limit.
+/// Marks the oldest tasks for removal in slots that exceed the limit.
 pub(super) fn prune(context: &ServiceContext<'_>, next: &mut Plan) {
     let swarm = context.view.cluster.swarm();
     let Some(limit) = swarm.map_or(Some(5), |swarm| swarm.task_history()) else {
