@@ -8,7 +8,7 @@
 //! | `listeners`, `wake_queue` | the open ports, and how the control plane and the balancer reach each other |
 //! | `port_table` | port ownership and backends; pure |
 //! | `routes`, `environment` | configuring and serving [`flotilla_balancer`] |
-//! | `warnings` | messages about conflicting or closed ports |
+//! | `warnings`, `port_error` | messages about conflicting or closed ports |
 //! | `host_ports` | ports that other programs use on the managers' machines |
 //! | `local_node`, `local_addresses`, `local_agent` | detecting the local node; handing ports to its agent |
 //! | `acme` | ordering certificates |
@@ -23,6 +23,7 @@ mod listeners;
 mod local_addresses;
 mod local_agent;
 mod local_node;
+mod port_error;
 mod port_table;
 mod routes;
 mod wake_queue;
@@ -50,9 +51,10 @@ use futures_util::future::BoxFuture;
 use raft_store::watch;
 
 use self::warnings::{
-    closed_by_networks, container_conflict, container_port_closed, explain_bind_error,
-    service_conflict, service_port_closed,
+    closed_by_networks, container_conflict, container_port_closed, service_conflict,
+    service_port_closed,
 };
+use crate::port_error::PortError;
 use crate::port_table::{IngressPort, PortTable, Publication};
 
 pub use self::acme::{certificate_failures, certificate_validity};
@@ -196,7 +198,7 @@ impl IngressServer {
         either(
             either(self.sweep(), self.offer_ports()),
             either(
-                acme::manage_certificates(&self.manager),
+                Box::pin(acme::manage_certificates(&self.manager)),
                 self.wake_services(),
             ),
         )
@@ -284,7 +286,7 @@ impl IngressServer {
 
     /// Fails with the reason if this manager cannot listen on the port of a container on `node`. If the node is this
     /// machine, its engine listens instead.
-    async fn check_can_listen(&self, node: &NodeName, port: IngressPort) -> Result<(), String> {
+    async fn check_can_listen(&self, node: &NodeName, port: IngressPort) -> Result<(), PortError> {
         let is_proxied = matches!(port.protocol, Protocol::Tcp | Protocol::Udp);
         let Some(host) = self.fleet.named(node.as_str()) else {
             return Ok(());
@@ -303,7 +305,7 @@ impl IngressServer {
         &self,
         port: IngressPort,
         wanted: Option<IpAddr>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PortError> {
         let address = self.address_for(wanted)?;
         let _changing = self.listeners.changing.lock().await;
         let Some(id) =
@@ -313,7 +315,7 @@ impl IngressServer {
         };
         self.check_port_free(port).await?;
         bind::check(address, id)
-            .or_else(|error| self.explain(port, address, &error).map_or(Ok(()), Err))
+            .or_else(|error| self.explain(port, address, error).map_or(Ok(()), Err))
     }
 
     /// Explains a failed bind. Returns `None` if the agent of this host serves the port instead.
@@ -321,13 +323,13 @@ impl IngressServer {
         &self,
         port: IngressPort,
         address: Option<IpAddr>,
-        error: &io::Error,
-    ) -> Option<String> {
+        error: io::Error,
+    ) -> Option<PortError> {
         let is_expected = matches!(
             error.kind(),
             io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
         ) && self.is_left_to_agent(port);
-        (!is_expected).then(|| explain_bind_error(error, address))
+        (!is_expected).then(|| PortError::of_bind(error, address))
     }
 
     /// Applies the latest changes of published ports. Returns the affected ports.
@@ -362,7 +364,7 @@ impl IngressServer {
             .listeners
             .balancer
             .open(id, None)
-            .map_err(|error| self.explain(port, address, &error))
+            .map_err(|error| self.explain(port, address, error))
         {
             Ok(()) => drop(lock(&self.blocked).remove(&port)),
             Err(Some(why)) => self.note_blocked(port, &why),
@@ -370,9 +372,10 @@ impl IngressServer {
         }
     }
 
-    fn note_blocked(&self, port: IngressPort, why: &str) {
-        let previous = lock(&self.blocked).insert(port, why.to_owned());
-        if previous.as_deref() != Some(why) {
+    fn note_blocked(&self, port: IngressPort, error: &PortError) {
+        let why = error.to_string();
+        let previous = lock(&self.blocked).insert(port, why.clone());
+        if previous.as_ref() != Some(&why) {
             tracing::warn!(
                 port = port.number,
                 protocol = %port.protocol,
@@ -383,7 +386,7 @@ impl IngressServer {
     }
 
     /// Fails with the reason if a container of this machine's own engine publishes the port.
-    async fn check_port_free(&self, port: IngressPort) -> Result<(), String> {
+    async fn check_port_free(&self, port: IngressPort) -> Result<(), PortError> {
         let publishers = self
             .manager
             .view(|view| nodes_needing_port(view, port.protocol, port.number));
@@ -392,10 +395,7 @@ impl IngressServer {
             if let Some(host) = host
                 && self.listeners.is_local(&host.info).await
             {
-                return Err(format!(
-                    "a container of node {}, which is this machine, publishes it",
-                    host.info.name
-                ));
+                return Err(PortError::PublishedLocally(host.info.name.clone()));
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ use flotilla_model::ContainerId;
 use flotilla_planner::routing;
 use flotilla_runtime::clock;
 
+use crate::port_error::PortError;
 use crate::port_table::{Backend, IngressPort};
 use crate::{IngressServer, lock, node_address};
 
@@ -27,7 +28,7 @@ impl IngressServer {
         &self,
         port: IngressPort,
         id: PortId,
-    ) -> Result<Option<Option<IpAddr>>, String> {
+    ) -> Result<Option<Option<IpAddr>>, PortError> {
         let (_marks, wanted) = {
             let table = lock(&self.port_table);
             let marks = table
@@ -71,12 +72,13 @@ impl IngressServer {
 
     /// Returns the bind address for a service that requests `wanted`. A service cannot override
     /// `--entry-point-address`.
-    pub(super) fn address_for(&self, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, String> {
+    pub(super) fn address_for(&self, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, PortError> {
         match (wanted, self.settings.address) {
-            (Some(wanted), Some(only)) if wanted != only && !only.is_unspecified() => Err(format!(
-                "{} requests {wanted}, but --entry-point-address allows only {only}",
-                labels::LISTEN
-            )),
+            (Some(requested), Some(allowed))
+                if requested != allowed && !allowed.is_unspecified() =>
+            {
+                Err(PortError::AddressNotAllowed { requested, allowed })
+            }
             _ => Ok(wanted.or(self.settings.address)),
         }
     }

@@ -2,9 +2,6 @@
 //!
 //! **Invariant**: each warning states where the container is reachable, or how to open the port.
 
-use std::io;
-use std::net::IpAddr;
-
 use api_compat::extensions::labels::TLS;
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::ingress_spec::Tls;
@@ -16,6 +13,7 @@ use flotilla_model::{NodeName, PortClaim, Protocol, Service};
 use flotilla_planner::view::is_isolated;
 use flotilla_state::Cluster;
 
+use crate::port_error::PortError;
 use crate::port_table::IngressPort;
 
 /// Returns the warning for a port that is routed to `other`. `None` on the same node, where the engine rejects the
@@ -37,7 +35,7 @@ pub(super) fn container_conflict(
 }
 
 /// Returns the warning for a container on `node` whose port is not open at the manager.
-pub(super) fn container_port_closed(port: IngressPort, node: &NodeName, why: &str) -> String {
+pub(super) fn container_port_closed(port: IngressPort, node: &NodeName, why: &PortError) -> String {
     let IngressPort { protocol, number } = port;
     format!(
         "port {number}/{protocol} is not open at the manager: {why}. This container is reached at {node}:{number} only"
@@ -55,7 +53,7 @@ pub(super) fn service_conflict(port: IngressPort, other: &Container) -> String {
 }
 
 /// Returns the warning for a service whose port is not open at the manager.
-pub(super) fn service_port_closed(port: IngressPort, why: &str) -> String {
+pub(super) fn service_port_closed(port: IngressPort, why: &PortError) -> String {
     let IngressPort { protocol, number } = port;
     format!("port {number}/{protocol} is not open at the manager: {why}")
 }
@@ -89,39 +87,4 @@ pub(super) async fn certificate_warning(manager: &Manager, service: &Service) ->
     Some(format!(
         "{TLS}: the secret {name} must have the certificates and their key, but {why}"
     ))
-}
-
-/// Explains a failed bind.
-pub(super) fn explain_bind_error(error: &io::Error, address: Option<IpAddr>) -> String {
-    match (error.kind(), address) {
-        (io::ErrorKind::AddrInUse, _) => {
-            "another process on its machine is using the port (publish another port, or see --entry-point-address)".to_owned()
-        }
-        (io::ErrorKind::PermissionDenied, _) => {
-            "it may not open ports below 1024 (run it as root, or give it CAP_NET_BIND_SERVICE)".to_owned()
-        }
-        (io::ErrorKind::AddrNotAvailable, Some(address)) => {
-            format!("its machine does not have the address {address} (--entry-point-address, com.flotilla.listen)")
-        }
-        _ => error.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bind_errors_include_advice() {
-        let check = |kind: io::ErrorKind, address: Option<&str>, expected: &str| {
-            let address = address.map(|address| address.parse().expect("an address"));
-            let why = explain_bind_error(&kind.into(), address);
-            assert!(why.contains(expected), "{why}");
-        };
-        check(io::ErrorKind::AddrInUse, None, "publish another port");
-        check(io::ErrorKind::PermissionDenied, None, "run it as root");
-        let missing = io::ErrorKind::AddrNotAvailable;
-        check(missing, Some("192.0.2.1"), "have the address 192.0.2.1");
-        check(missing, None, "not available");
-    }
 }

@@ -10,5 +10,5 @@
 mod alerts;
 mod graphs;
 
-pub use alerts::{Alerter, HttpSender, Sender};
+pub use alerts::{Alerter, DeliveryError, DeliveryFailure, HttpSender, Sender};
 pub use graphs::{GRAPHS_PATH, Graphs};

@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use flotilla_model::{Endpoint, NodeName};
+use flotilla_model::{BadEndpoint, Endpoint, NodeName};
 use flotilla_transport::{Dial, DialFactory as _, Transports};
 use futures_util::StreamExt as _;
 
@@ -16,6 +16,20 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const SSH_ATTEMPTS: u32 = 4;
 /// Maximum number of engines that are dialled at a time.
 const MAX_CONCURRENT: usize = 32;
+
+/// The reason why this manager cannot use an engine.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Endpoint(#[from] BadEndpoint),
+    #[error(
+        "only its own machine reaches it there. Give it an endpoint that all managers reach: `flotilla node update NODE \
+         --endpoint ssh://USER@HOST` or `tcp://HOST:PORT`; its containers keep running"
+    )]
+    LocalOnly,
+    #[error(transparent)]
+    Connection(#[from] io::Error),
+}
 
 /// Returns an error message for each unreachable engine.
 pub(super) async fn unreachable(engines: Vec<(NodeName, String)>) -> Vec<String> {
@@ -30,18 +44,17 @@ pub(super) async fn unreachable(engines: Vec<(NodeName, String)>) -> Vec<String>
         .await
 }
 
-async fn check_engine(endpoint: &str) -> Result<(), String> {
-    let endpoint: Endpoint = endpoint.parse().map_err(|error| format!("{error}"))?;
-    if let Some(why) = local_only(&endpoint) {
-        return Err(why);
+async fn check_engine(endpoint: &str) -> Result<(), Error> {
+    let endpoint: Endpoint = endpoint.parse()?;
+    if is_local_only(&endpoint) {
+        return Err(Error::LocalOnly);
     }
     let attempts = match endpoint {
         Endpoint::Ssh { .. } => SSH_ATTEMPTS,
         Endpoint::Unix(_) | Endpoint::Tcp { .. } => 1,
     };
     let dialler = Transports::default().dialler(&endpoint);
-    let connected = connect(&*dialler, attempts).await;
-    connected.map_err(|error| error.to_string())
+    Ok(connect(&*dialler, attempts).await?)
 }
 
 /// Opens a connection. Only an attempt that times out is repeated.
@@ -62,21 +75,16 @@ async fn connect(dialler: &dyn Dial, attempts: u32) -> io::Result<()> {
     attempt().await
 }
 
-/// Returns advice if the endpoint is reachable only from its own machine.
-fn local_only(endpoint: &Endpoint) -> Option<String> {
-    let is_local = match endpoint {
+/// Returns true if the endpoint is reachable only from its own machine.
+fn is_local_only(endpoint: &Endpoint) -> bool {
+    match endpoint {
         Endpoint::Unix(_) => true,
         Endpoint::Tcp { host, .. } => {
             let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
             host == "localhost" || address.is_ok_and(|address| address.is_loopback())
         }
         Endpoint::Ssh { .. } => false,
-    };
-    is_local.then(|| {
-        "only its own machine reaches it there. Give it an endpoint that all managers reach: `flotilla node update NODE \
-         --endpoint ssh://USER@HOST` or `tcp://HOST:PORT`; its containers keep running"
-            .to_owned()
-    })
+    }
 }
 
 #[cfg(test)]
@@ -116,7 +124,7 @@ mod tests {
     fn local_endpoints_are_rejected() {
         let check = |endpoint: &str, expected| {
             let endpoint = endpoint.parse().expect("an endpoint");
-            assert_eq!(local_only(&endpoint).is_some(), expected, "{endpoint}");
+            assert_eq!(is_local_only(&endpoint), expected, "{endpoint}");
         };
         check("unix:///var/run/docker.sock", true);
         check("tcp://127.0.0.1:2375", true);

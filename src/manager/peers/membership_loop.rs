@@ -15,6 +15,19 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a change that failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// A step that is tried again.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the leader has no address")]
+    NoLeaderAddress,
+    #[error("this manager has no address")]
+    NoOwnAddress,
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    #[error(transparent)]
+    Request(#[from] join::Error),
+}
+
 impl Managers {
     /// Reconciles the membership until the store ends.
     pub(super) async fn reconcile_membership(&self) {
@@ -43,7 +56,8 @@ impl Managers {
             match done {
                 Ok(true) => continue,
                 Ok(false) => {}
-                Err(problem) => {
+                Err(error) => {
+                    let problem = error.to_string();
                     if problem != last_problem {
                         tracing::warn!(problem, "the list of managers is not up to date yet");
                         last_problem = problem;
@@ -60,7 +74,7 @@ impl Managers {
         }
     }
 
-    async fn change(&self, changes: Vec<Change>) -> Result<bool, String> {
+    async fn change(&self, changes: Vec<Change>) -> Result<bool, Error> {
         let votes = changes.iter().filter_map(|change| match change {
             Change::Promote(member) => Some(member.to_string()),
             Change::Add { .. } | Change::Remove(_) => None,
@@ -75,18 +89,18 @@ impl Managers {
             }
             // The other change wakes this task when it completes.
             Err(ChangeError::Busy) => Ok(false),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Sends this manager's contact to the leader.
-    async fn notify_leader(&self) -> Result<(), String> {
-        let leader = self.leader_address().ok_or("the leader has no address")?;
+    async fn notify_leader(&self) -> Result<(), Error> {
+        let leader = self.leader_address().ok_or(Error::NoLeaderAddress)?;
         let generation = self.store.view().join_generation();
         let token = self.trust().token(generation);
-        let contact = self.contact().ok_or("this manager has no address")?;
+        let contact = self.contact().ok_or(Error::NoOwnAddress)?;
         let request = join::request_membership(&leader, token, self.trust().member(), contact);
-        request.await.map_err(|error| error.to_string())?;
+        request.await?;
         // Allow time for the update to replicate back.
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())

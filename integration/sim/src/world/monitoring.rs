@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_model::monitoring_settings::Webhook;
-use flotilla_monitor::{Alerter, Sender};
+use flotilla_monitor::{Alerter, DeliveryError, DeliveryFailure, Sender};
 use futures_util::future::BoxFuture;
 
 use super::{Server, World, lock};
@@ -18,11 +18,19 @@ pub(super) struct PrintingWebhook {
 }
 
 impl Sender for PrintingWebhook {
-    fn post<'a>(&'a self, _: &'a Webhook, body: String) -> BoxFuture<'a, Result<(), String>> {
+    fn post<'a>(
+        &'a self,
+        webhook: &'a Webhook,
+        body: String,
+    ) -> BoxFuture<'a, Result<(), DeliveryError>> {
         Box::pin(async move {
             if self.is_down.load(Ordering::Relaxed) {
-                tokio::time::sleep(Duration::from_secs(10)).await;
-                return Err("no response".to_owned());
+                let timeout = Duration::from_secs(10);
+                tokio::time::sleep(timeout).await;
+                return Err(DeliveryError::new(
+                    webhook,
+                    DeliveryFailure::Timeout(timeout),
+                ));
             }
             self.steps.print(format!("webhook: {body}"));
             Ok(())

@@ -10,6 +10,7 @@ use api_compat::ApiVersion;
 use api_compat::containers::recreate::{create_body, update_body, without_networks};
 use api_compat::extensions::labels;
 use api_compat::json::view::{Malformed, View};
+use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_model::RequestId;
@@ -45,6 +46,14 @@ pub enum Error {
     /// The blob could not be read from disk.
     #[error(transparent)]
     Disk(#[from] BlobError),
+    /// The state refers to a blob that the log does not have.
+    #[error(
+        "the create spec of request {request} cannot be read: it is not on the disk of the log"
+    )]
+    Missing {
+        /// The placement's request.
+        request: RequestId,
+    },
     /// The blob is corrupt or was encrypted with another key.
     #[error("failed to decrypt the create spec of request {request}: {why}")]
     Sealed {
@@ -55,12 +64,26 @@ pub enum Error {
     },
     /// The decrypted bytes are not a create spec.
     #[error("the create spec of request {request} cannot be read: {why}")]
-    InvalidResponse {
+    Malformed {
         /// The placement's request.
         request: RequestId,
         /// The reason.
-        why: String,
+        why: DecodeError,
     },
+}
+
+/// The reason why bytes are not a create spec.
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// They are not the expected JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// The API version cannot be parsed.
+    #[error("it names no API version")]
+    Version,
+    /// The query cannot be parsed.
+    #[error("{}", .0.message)]
+    Query(ApiError),
 }
 
 impl From<Error> for crate::Error {
@@ -152,12 +175,11 @@ impl CreateSpec {
     }
 
     /// Reads decrypted bytes.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let written: Written<'_> =
-            serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let written: Written<'_> = serde_json::from_slice(bytes)?;
         Ok(Self {
-            version: ApiVersion::parse(&written.version).ok_or("it names no API version")?,
-            query: Query::parse(&written.query).map_err(|error| error.message)?,
+            version: ApiVersion::parse(&written.version).ok_or(DecodeError::Version)?,
+            query: Query::parse(&written.query).map_err(DecodeError::Query)?,
             body: Bytes::copy_from_slice(written.body.get().as_bytes()),
             image: written.image,
         })
@@ -177,7 +199,7 @@ mod tests {
             image: Some("sha256:1".to_owned()),
         };
         let plain = spec.encode().expect("is written");
-        assert_eq!(CreateSpec::decode(&plain), Ok(spec.clone()));
+        assert_eq!(CreateSpec::decode(&plain).expect("is read"), spec);
         let body = format!("\"{}\"", "x".repeat(MAX_BYTES)).into();
         assert!(CreateSpec { body, ..spec }.encode().is_none());
     }

@@ -62,14 +62,13 @@ pub(crate) async fn read_create_spec(
         .blob(raft_store::BlobId(*id.as_bytes()), deadline)
         .await?
     else {
-        let why = "it is not on the disk of the log".to_owned();
-        return Err(Error::InvalidResponse { request, why });
+        return Err(Error::Missing { request });
     };
     let plain = core.seal.open(request.as_bytes(), &sealed);
     let plain = plain.map_err(|why| Error::Sealed { request, why })?;
     CreateSpec::decode(&plain)
         .map(Some)
-        .map_err(|why| Error::InvalidResponse { request, why })
+        .map_err(|why| Error::Malformed { request, why })
 }
 
 /// Returns a random ID that begins with the time. The store sorts blobs by ID, so those of one write share its pages.

@@ -21,8 +21,28 @@ use tokio::time::timeout;
 
 use super::Images;
 use super::import_archive::Rewriter;
-use super::transfer::{SAVE_STALL_TIMEOUT, SAVE_START_TIMEOUT, TRANSFER_TIMEOUT, load, refusal};
+use super::transfer::{
+    Reason, SAVE_STALL_TIMEOUT, SAVE_START_TIMEOUT, TRANSFER_TIMEOUT, load, refusal,
+};
 use crate::Error;
+
+/// The reason why an image did not get from a builder to a node.
+#[derive(Debug, thiserror::Error)]
+enum ImportError {
+    #[error("it took too long")]
+    TooSlow,
+    #[error("the builder did not respond")]
+    BuilderSilent,
+    #[error(transparent)]
+    BuilderUnreachable(#[from] flotilla_engine::Error),
+    /// The builder's refusal, or the reason why its archive is unusable.
+    #[error("{0}")]
+    Save(String),
+    #[error(transparent)]
+    Load(#[from] Reason),
+    #[error("the node does not list it")]
+    NotListed,
+}
 
 impl Images {
     /// Copies the builder's image `name` to a node, and points the cluster's `tag` at it.
@@ -35,7 +55,7 @@ impl Images {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let copied = timeout(TRANSFER_TIMEOUT, copy(builder, name, host, tag)).await;
-            let copied = copied.unwrap_or_else(|_| Err("it took too long".to_owned()));
+            let copied = copied.unwrap_or(Err(ImportError::TooSlow));
             let id = copied.map_err(|why| {
                 let node = &host.info.name;
                 Error::Conflict(format!(
@@ -48,20 +68,17 @@ impl Images {
 }
 
 /// Returns the image's ID on the node.
-async fn copy(builder: &Client, name: &str, host: &Host, tag: &str) -> Result<String, String> {
+async fn copy(builder: &Client, name: &str, host: &Host, tag: &str) -> Result<String, ImportError> {
     let target = Operation::ImageSave.target(&[name]);
     let saved = timeout(
         SAVE_START_TIMEOUT,
         builder.send(ApiVersion::MAX, &target, Request::new(empty())),
     )
     .await;
-    let saved = saved
-        .map_err(|_| "the builder did not respond")?
-        .map_err(|error| error.to_string())?;
+    let saved = saved.map_err(|_| ImportError::BuilderSilent)??;
     if !saved.status().is_success() {
-        return Err(timeout(SAVE_STALL_TIMEOUT, refusal(saved))
-            .await
-            .unwrap_or_default());
+        let message = timeout(SAVE_STALL_TIMEOUT, refusal(saved)).await;
+        return Err(ImportError::Save(message.unwrap_or_default()));
     }
     let broken = Arc::new(OnceLock::new());
     let loaded = load(
@@ -70,13 +87,13 @@ async fn copy(builder: &Client, name: &str, host: &Host, tag: &str) -> Result<St
     )
     .await;
     // The node would only report missing data.
-    broken
-        .get()
-        .cloned()
-        .map_or(loaded.map_err(|reason| reason.text), Err)?;
+    if let Some(why) = broken.get() {
+        return Err(ImportError::Save(why.clone()));
+    }
+    loaded?;
     host.reread(ListKind::Images).await;
     let id = host.images().named(tag).map(|image| image.id.clone());
-    id.ok_or_else(|| "the node does not list it".to_owned())
+    id.ok_or(ImportError::NotListed)
 }
 
 /// Returns the archive for the node. Keeps the reason in `broken` if it fails.

@@ -25,7 +25,7 @@ use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Command;
-use flotilla_transport::{Body, empty};
+use flotilla_transport::{Body, BoxError, empty};
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
@@ -62,7 +62,8 @@ const LINE_MAX_BYTES: usize = 1 << 20;
 type Outcome = Result<String, Vec<Reason>>;
 
 /// The reason why one source did not provide the image.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
 pub(crate) struct Reason {
     pub(crate) text: String,
     /// A connection to an engine failed, or a prune removed the image. No engine has refused anything.
@@ -268,7 +269,8 @@ impl Images {
             Some(Ok(tag)) if host.facts().images_in_containerd => {
                 let resolved =
                     tokio::time::timeout(PULL_START_TIMEOUT, in_registry(&tag, host)).await;
-                let resolved = resolved.map_err(|_| silent())?.map_err(Reason::permanent)?;
+                let resolved = resolved.map_err(|_| silent())?;
+                let resolved = resolved.map_err(|error| Reason::permanent(error.to_string()))?;
                 tag.tag.filter(|_| resolved == digest)
             }
             _ => None,
@@ -320,10 +322,9 @@ impl Images {
 }
 
 /// Returns the digest that a tag has in its registry now.
-async fn in_registry(tag: &ImageRef, host: &Host) -> Result<String, String> {
-    let body = host.inspect_distribution(&tag.familiar()).await;
-    let body = body.map_err(|error| error.to_string())?;
-    let view = View::parse(&body).map_err(|error| error.to_string())?;
+async fn in_registry(tag: &ImageRef, host: &Host) -> Result<String, BoxError> {
+    let body = host.inspect_distribution(&tag.familiar()).await?;
+    let view = View::parse(&body)?;
     let descriptor = view.get("Descriptor");
     let digest = descriptor.map(|descriptor| descriptor.text_of("digest").into_owned());
     Ok(digest.unwrap_or_default())

@@ -34,7 +34,7 @@ impl Nodes {
             let joining = self.membership_lock.lock().await;
             let node = current()?;
             let known = node.engine.as_ref().map(|engine| engine.engine_id.as_str());
-            check_same_engine(name.as_str(), known, &facts.engine_id).map_err(Error::Conflict)?;
+            check_same_engine(name.as_str(), known, &facts.engine_id)?;
             let address = address.or_else(|| address_at(&node, endpoint));
             let resolving = self.resolve_address(endpoint, address.as_deref(), None);
             let resolved = resolving.await;
@@ -59,17 +59,18 @@ impl Nodes {
     }
 }
 
-fn check_same_engine(node: &str, known: Option<&str>, found: &str) -> Result<(), String> {
-    match known {
-        Some(known) if known == found => Ok(()),
-        Some(known) => Err(format!(
+fn check_same_engine(node: &str, known: Option<&str>, found: &str) -> Result<(), Error> {
+    let why = match known {
+        Some(known) if known == found => return Ok(()),
+        Some(known) => format!(
             "it is another engine: its id is {found}, and that of {node} is {known}. To add it as a new node, use \
              `flotilla node add`"
-        )),
-        None => Err(format!(
+        ),
+        None => format!(
             "the engine id of {node} was never recorded: remove the node, and add the engine with `flotilla node add`"
-        )),
-    }
+        ),
+    };
+    Err(Error::Conflict(why))
 }
 
 /// Returns the node's address once it has this endpoint. An address that an operator chose stays.

@@ -29,6 +29,17 @@ const PRUNE_INTERVAL: Duration = Duration::from_hours(24);
 /// The number of chunks of the state that are sent to a node at once. Each has 1 MiB at most.
 const STATE_CHUNKS: usize = 32;
 
+/// A failure of the work that follows a backup. It is shown with the volume.
+#[derive(Debug, thiserror::Error)]
+enum MaintenanceError {
+    #[error(transparent)]
+    Repository(Error),
+    #[error("the backup of the cluster's state has failed: {0}")]
+    State(#[source] Error),
+    #[error("pruning the repository has failed: {0}")]
+    Prune(#[source] Error),
+}
+
 impl Protector {
     /// Begins to back up a volume.
     pub async fn back_up(
@@ -65,7 +76,7 @@ impl Protector {
         .await
     }
 
-    /// Backs up a volume with those that share its pause. Trial restores and the repository's upkeep follow when they
+    /// Backs up a volume with those that share its pause. Trial restores and the repository's maintenance follow when they
     /// are due. Their failures are shown with the volume. A scheduled backup has no `request`.
     pub(super) async fn back_up_now(
         &self,
@@ -102,7 +113,9 @@ impl Protector {
                 .await?;
             self.core.record_backup_directory(term, volume).await?;
         }
-        let upkeep = self.keep_up(term, node, &repository, is_manual).await;
+        let maintenance = self
+            .maintain_repository(term, node, &repository, is_manual)
+            .await;
         let mut failure = None;
         for snapshot in &snapshots {
             let volume = &snapshot.volume;
@@ -114,7 +127,7 @@ impl Protector {
                 has_failed_trial: trial.is_some(),
                 problems: (snapshot.warnings.iter().cloned())
                     .chain(trial)
-                    .chain(upkeep.clone().err())
+                    .chain(maintenance.as_ref().err().map(ToString::to_string))
                     .collect(),
             };
             if volume == name {
@@ -180,25 +193,27 @@ impl Protector {
         self.commit_step(term, name, ProtectionStep::Verified).await
     }
 
-    async fn keep_up(
+    /// Saves the cluster's state and prunes the repository, if either is due.
+    async fn maintain_repository(
         &self,
         term: &Term,
         node: NodeId,
         repository: &Repository,
         is_manual: bool,
-    ) -> Result<(), String> {
-        let _turn = term.protection.upkeep.lock().await;
+    ) -> Result<(), MaintenanceError> {
+        let _guard = term.protection.maintenance.lock().await;
         let (stored, now) = (
-            self.stored_repository().map_err(|it| it.to_string())?,
+            self.stored_repository()
+                .map_err(MaintenanceError::Repository)?,
             clock::now(),
         );
         if stored.has_state && (is_manual || has_passed(now, stored.state_saved, STATE_INTERVAL)) {
             let saved = self.save_state(term, node, repository).await;
-            saved.map_err(|why| format!("the backup of the cluster's state has failed: {why}"))?;
+            saved.map_err(MaintenanceError::State)?;
         }
         // While other backups run, this is left to the last of them.
         if has_passed(now, stored.pruned, PRUNE_INTERVAL)
-            && let Ok(_alone) = term.protection.repository.try_write()
+            && let Ok(_exclusive) = term.protection.repository.try_write()
         {
             let pruned = async {
                 self.core
@@ -206,16 +221,14 @@ impl Protector {
                     .await?;
                 self.step_repository(term, RepositoryStep::Pruned).await
             };
-            pruned
-                .await
-                .map_err(|why| format!("pruning the repository has failed: {why}"))?;
+            pruned.await.map_err(MaintenanceError::Prune)?;
         }
         Ok(())
     }
 
     /// Prunes after a failed backup, since the repository may be full. That does not replace the regular prune.
     async fn free_space(&self, term: &Term, node: NodeId, repository: &Repository) {
-        let mut freed = term.protection.upkeep.lock().await;
+        let mut freed = term.protection.maintenance.lock().await;
         let pruned = self.stored_repository().ok().and_then(|it| it.pruned);
         if has_passed(clock::now(), pruned.max(*freed), PRUNE_INTERVAL)
             && let Ok(_alone) = term.protection.repository.try_write()

@@ -73,7 +73,7 @@ pub(crate) struct ProtectionState {
     /// Since when another node has been a better standby for each volume.
     misplaced: Mutex<BTreeMap<String, Instant>>,
     /// Held while the cluster's state is saved or the repository is pruned. It has the time of the last prune after a failure.
-    upkeep: tokio::sync::Mutex<Option<jiff::Timestamp>>,
+    maintenance: tokio::sync::Mutex<Option<jiff::Timestamp>>,
     /// Backups take this lock in shared mode. A prune takes it exclusively, because it would hide data that a new snapshot
     /// refers to.
     repository: tokio::sync::RwLock<()>,

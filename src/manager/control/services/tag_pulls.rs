@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use raft_store::watch;
 
 use super::Services;
-use crate::images::transfer::{finished, refusal};
+use crate::images::transfer::{Reason, finished, refusal};
 use crate::leader::term::Term;
 use crate::services::images::{PULL_STALL_TIMEOUT, begin_pull};
 
@@ -158,7 +158,7 @@ impl Services {
             if let Err(reason) = &pulled {
                 tracing::info!(
                     service = service.name,
-                    reason,
+                    %reason,
                     "pull failed; using the cluster's copy of the image"
                 );
             }
@@ -174,23 +174,24 @@ impl Services {
         tag: &str,
         holders: &[NodeId],
         progress: &watch::Sender<Progress>,
-    ) -> Result<(), String> {
-        let name = ImageRef::parse(tag).map_err(|error| error.to_string())?;
+    ) -> Result<(), Reason> {
+        let name = ImageRef::parse(tag).map_err(|error| Reason::permanent(error.to_string()))?;
         let auth = self.registry_auth(service);
-        let mut reason = "no node is available".to_owned();
+        let mut reason = Reason::permanent("no node is available");
         for host in self.pulling_hosts(service, holders) {
             match begin_pull(&host, name.clone(), auth.as_deref()).await {
                 Ok(reply) if reply.status().is_success() => {
                     progress.send_replace(Progress::Downloading);
-                    let pulled = finished(reply, &host, PULL_STALL_TIMEOUT).await;
-                    pulled.map_err(|why| why.text)?;
+                    finished(reply, &host, PULL_STALL_TIMEOUT).await?;
                     self.record_pull(&host, tag).await;
                     return Ok(());
                 }
                 // The registry lacks the image or denies access, and would tell any other node the same.
-                Ok(reply) if reply.status().is_client_error() => return Err(refusal(reply).await),
-                Ok(reply) => reason = refusal(reply).await,
-                Err(why) => reason = why.text,
+                Ok(reply) if reply.status().is_client_error() => {
+                    return Err(Reason::permanent(refusal(reply).await));
+                }
+                Ok(reply) => reason = Reason::permanent(refusal(reply).await),
+                Err(why) => reason = why,
             }
         }
         Err(reason)

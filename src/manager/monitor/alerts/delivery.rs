@@ -14,7 +14,7 @@ use flotilla_runtime::clock;
 use flotilla_state::monitoring::MonitoringStep;
 use serde_json::Value;
 
-use super::Alerter;
+use super::{Alerter, DeliveryError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
@@ -43,14 +43,14 @@ impl Alerter {
                 }
                 None => Ok(false),
             };
-            *self.delivery_problem.lock() = sent.clone().err();
+            *self.delivery_problem.lock() = sent.as_ref().err().map(ToString::to_string);
             failures = if sent.is_ok() { 0 } else { failures + 1 };
             match sent {
                 Ok(true) => {}
                 Ok(false) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(why) => {
                     if failures == 1 {
-                        tracing::warn!(why, "failed to reach the alert webhook; retrying");
+                        tracing::warn!(%why, "failed to reach the alert webhook; retrying");
                     }
                     let is_changed = self
                         .manager
@@ -68,7 +68,7 @@ impl Alerter {
         webhook: &Webhook,
         format: AlertFormat,
         progress: &mut Progress,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, DeliveryError> {
         let (core, cluster) = (&self.manager.core, self.manager.cluster());
         let writer = Writer {
             format,

@@ -14,7 +14,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 
-use super::Sender;
+use super::{DeliveryError, DeliveryFailure, Sender};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -23,19 +23,24 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct HttpSender;
 
 impl Sender for HttpSender {
-    fn post<'a>(&'a self, webhook: &'a Webhook, body: String) -> BoxFuture<'a, Result<(), String>> {
+    fn post<'a>(
+        &'a self,
+        webhook: &'a Webhook,
+        body: String,
+    ) -> BoxFuture<'a, Result<(), DeliveryError>> {
         Box::pin(async move {
-            let why = match tokio::time::timeout(TIMEOUT, post(webhook, body)).await {
+            let failure = match tokio::time::timeout(TIMEOUT, post(webhook, body)).await {
                 Ok(Ok(status)) if status.is_success() => return Ok(()),
-                Ok(Ok(status)) => format!("it responded with {status}"),
+                Ok(Ok(status)) => DeliveryFailure::Status(status),
                 Ok(Err(error)) => {
                     let first: &dyn Error = &*error;
-                    let cause = std::iter::successors(Some(first), |it| (*it).source()).last();
-                    cause.unwrap_or(first).to_string()
+                    let cause =
+                        std::iter::successors(Some(first), |error| (*error).source()).last();
+                    DeliveryFailure::Request(cause.unwrap_or(first).to_string())
                 }
-                Err(_) => format!("no response within {}s", TIMEOUT.as_secs()),
+                Err(_) => DeliveryFailure::Timeout(TIMEOUT),
             };
-            Err(format!("{}: {why}", webhook.redacted()))
+            Err(DeliveryError::new(webhook, failure))
         })
     }
 }

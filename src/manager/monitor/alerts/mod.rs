@@ -20,8 +20,44 @@ pub use http_sender::HttpSender;
 
 /// Posts messages to webhooks.
 pub trait Sender: std::fmt::Debug + Send + Sync {
-    /// Posts JSON. The error never contains the secret parts of the URL.
-    fn post<'a>(&'a self, webhook: &'a Webhook, body: String) -> BoxFuture<'a, Result<(), String>>;
+    /// Posts JSON.
+    fn post<'a>(
+        &'a self,
+        webhook: &'a Webhook,
+        body: String,
+    ) -> BoxFuture<'a, Result<(), DeliveryError>>;
+}
+
+/// A message that a webhook has not accepted. It never contains the secret parts of the URL.
+#[derive(Debug, thiserror::Error)]
+#[error("{webhook}: {failure}")]
+pub struct DeliveryError {
+    webhook: String,
+    failure: DeliveryFailure,
+}
+
+/// The reason why a webhook has not accepted a message.
+#[derive(Debug, thiserror::Error)]
+pub enum DeliveryFailure {
+    /// It responded with another status than 2xx.
+    #[error("it responded with {0}")]
+    Status(http::StatusCode),
+    /// It did not respond in time.
+    #[error("no response within {}s", .0.as_secs())]
+    Timeout(std::time::Duration),
+    /// The request failed. Only the root cause is kept, because the errors around it may quote the URL.
+    #[error("{0}")]
+    Request(String),
+}
+
+impl DeliveryError {
+    /// Creates the error for a post to `webhook`.
+    pub fn new(webhook: &Webhook, failure: DeliveryFailure) -> Self {
+        Self {
+            webhook: webhook.redacted(),
+            failure,
+        }
+    }
 }
 
 /// The alerts of one manager.
