@@ -7,8 +7,8 @@ use anyhow::bail;
 use clap::{Args, value_parser};
 use flotilla_cli::Environment;
 use flotilla_doctor::Survey;
-use flotilla_planner::overlay::protocol::ingress::HEALTH_PORT;
 use flotilla_planner::view::DEFAULT_MTU;
+use flotilla_protocol::ingress::HEALTH_PORT;
 
 use crate::config::{Config, Listen, Settings, TLS_PORT};
 use crate::{manager, switch_image};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fake_engine::agents::Agent;
-use flotilla_planner::overlay::protocol::agent::{Kind, Phase, PublicKey};
+use flotilla_protocol::agent::{Kind, Phase, PublicKey};
 use flotilla_runtime::clock;
 use futures_util::future::LocalBoxFuture;
 use http::Method;

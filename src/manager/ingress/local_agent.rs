@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use flotilla_agent::handover;
 use flotilla_model::NodeId;
-use flotilla_planner::overlay::protocol::agent::Kind;
 use flotilla_planner::routing::protocol_of;
+use flotilla_protocol::agent::Kind;
 
 use crate::port_table::IngressPort;
 use crate::{IngressServer, lock};

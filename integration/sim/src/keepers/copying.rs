@@ -7,7 +7,7 @@ use flotilla_keeper_decisions::copies::Generation;
 use flotilla_keeper_decisions::grants::may_update;
 use flotilla_keeper_decisions::resume::{self, Stop};
 use flotilla_keeper_decisions::rounds::{Failure, Task};
-use flotilla_planner::overlay::protocol::keeper::{Configuration, Consistency, Primary};
+use flotilla_protocol::keeper::{Configuration, Consistency, Primary};
 
 use super::disk::StandbyCopy;
 use super::history::Data;

@@ -2,7 +2,7 @@
 
 use flotilla_keeper_decisions::directories::Found;
 use flotilla_keeper_decisions::install::{Facts, Step, next_step};
-use flotilla_planner::overlay::protocol::keeper::Content;
+use flotilla_protocol::keeper::Content;
 
 use super::disk::StandbyCopy;
 use super::history::Data;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use fake_engine::Container;
 use flotilla_keeper_decisions::watchdog::{Actions, POLL_INTERVAL};
-use flotilla_planner::overlay::protocol::keeper::own_volume;
+use flotilla_protocol::keeper::own_volume;
 use flotilla_runtime::clock;
 use raft_store::sim::SeededRng;
 

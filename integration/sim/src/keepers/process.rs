@@ -10,9 +10,9 @@ use flotilla_keeper_decisions::jobs::{Jobs, Started};
 use flotilla_keeper_decisions::leases::{Duty, Leases, duty};
 use flotilla_keeper_decisions::rounds::{Ending, Group, Rounds, Task};
 use flotilla_keeper_decisions::watchdog::{Heartbeat, Watchdog};
-use flotilla_planner::overlay::protocol::agent::PublicKey;
-use flotilla_planner::overlay::protocol::keeper::{Configuration, Job, Outcome, Round, Status};
-use flotilla_planner::overlay::protocol::lease::RENEWAL_INTERVAL;
+use flotilla_protocol::agent::PublicKey;
+use flotilla_protocol::keeper::{Configuration, Job, Outcome, Round, Status};
+use flotilla_protocol::lease::RENEWAL_INTERVAL;
 
 use super::copying::{self, Copying, Stage};
 use super::disk::Disk;

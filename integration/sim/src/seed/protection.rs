@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_planner::overlay::protocol::lease::{LEASE, MARGIN};
+use flotilla_protocol::lease::{LEASE, MARGIN};
 use futures_util::future::join3;
 use http::Method;
 use raft_store::sim::SeededRng;

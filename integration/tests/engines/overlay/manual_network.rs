@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use flotilla_model::SubnetLayout;
-use flotilla_planner::overlay::protocol::configuration::{FORMAT, Path};
-use flotilla_planner::overlay::protocol::{
-    Configuration, Device, Member, Mode, Peer, Report, SwitchRequest,
-};
 use flotilla_planner::overlay::{Switch, bridge};
+use flotilla_protocol::configuration::{FORMAT, Path};
+use flotilla_protocol::{Configuration, Device, Member, Mode, Peer, Report, SwitchRequest};
 use integration::lab::{EngineVersion, Host, Lab};
 use integration::wire::Wire;
 use integration::{http, wait};

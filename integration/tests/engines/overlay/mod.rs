@@ -19,7 +19,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use flotilla_planner::overlay::protocol::configuration::Condition;
+use flotilla_protocol::configuration::Condition;
 use integration::harness::{Case, Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::wait;
@@ -322,7 +322,7 @@ fn lost(lab: &Lab) -> Result<()> {
     // Only the peers consider the node lost; its own switch keeps sending.
     let mark = |name: &str, is_down: bool| {
         let name = name.to_owned();
-        move |configuration: &mut flotilla_planner::overlay::protocol::Configuration| {
+        move |configuration: &mut flotilla_protocol::Configuration| {
             for peer in &mut configuration.peers {
                 peer.down = is_down && peer.name == name;
             }

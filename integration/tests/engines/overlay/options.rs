@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use flotilla_planner::overlay::protocol::Subnet;
+use flotilla_protocol::Subnet;
 use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
 use integration::wait;

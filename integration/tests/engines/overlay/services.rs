@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, UdpSocket};
 
 use anyhow::{Context, Result, ensure};
-use flotilla_planner::overlay::protocol::VirtualAddress;
+use flotilla_protocol::VirtualAddress;
 use integration::lab::{Host, Lab};
 use integration::wait;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use flotilla_model::{NodeId, RequestId};
 use flotilla_planner::agents::Status;
-use flotilla_planner::overlay::protocol::keeper::{Job, Location, Outcome};
 use flotilla_planner::protection::{keeper_obstacle, peer_obstacle};
 use flotilla_planner::view::View;
+use flotilla_protocol::keeper::{Job, Location, Outcome};
 use flotilla_runtime::clock;
 use flotilla_state::{PROTECTION, Refusal};
 

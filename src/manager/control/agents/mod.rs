@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use flotilla_model::NodeId;
 use flotilla_planner::agents::problems;
-use flotilla_planner::overlay::protocol::agent::{Kind, PublicKey, Secret};
+use flotilla_protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_runtime::KeyedLock;
 use parking_lot::Mutex;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};

@@ -7,7 +7,7 @@ use flotilla_engine::{Error, Host};
 use flotilla_model::inventory::RunState;
 use flotilla_model::{ContainerId, NodeId};
 use flotilla_planner::agents::{REPORT_REQUEST, Report, reports};
-use flotilla_planner::overlay::protocol::agent::Kind;
+use flotilla_protocol::agent::Kind;
 use futures_util::{StreamExt as _, stream};
 
 use crate::Core;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use flotilla_engine::Host;
 use flotilla_model::ContainerId;
-use flotilla_planner::overlay::protocol::keeper::Job;
 use flotilla_planner::protection::{backup_directory_step, has_keeper, is_stopped_for_copies};
+use flotilla_protocol::keeper::Job;
 use flotilla_state::Command;
 use futures_util::future::BoxFuture;
 

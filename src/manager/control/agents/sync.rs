@@ -12,9 +12,9 @@ use flotilla_model::{ClusterId, ContainerId, Key};
 use flotilla_planner::agents::lifecycle::{Goal, Step, next_step};
 use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status, sockets};
 use flotilla_planner::overlay::Program;
-use flotilla_planner::overlay::protocol::agent::{Kind, Phase, Secret};
-use flotilla_planner::overlay::protocol::keeper::own_volume;
 use flotilla_planner::view::{View, overlay};
+use flotilla_protocol::agent::{Kind, Phase, Secret};
+use flotilla_protocol::keeper::own_volume;
 use flotilla_runtime::clock;
 use http::StatusCode;
 

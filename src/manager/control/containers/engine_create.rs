@@ -18,12 +18,12 @@ use flotilla_model::inventory::Image;
 use flotilla_model::{ContainerId, RequestId, SubnetLayout, TeamName};
 use flotilla_planner::access::{check_inherited_labels, ownership};
 use flotilla_planner::disks::log_limit::with_log_limit;
-use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::lookup::resolve;
 use flotilla_planner::requests::containers::retry::Failure;
 use flotilla_planner::scheduler::{self, Choice, CreateInput, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, networks, overlay, precedence};
+use flotilla_protocol::Subnet;
 use http::StatusCode;
 
 use crate::Error;

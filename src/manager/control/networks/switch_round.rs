@@ -10,8 +10,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use flotilla_model::{ContainerId, NetworkId, NodeId};
-use flotilla_planner::overlay::protocol::{Configuration, Resolution, Zone};
 use flotilla_planner::view::{DnsClient, View, other_zones, overlay};
+use flotilla_protocol::{Configuration, Resolution, Zone};
 use serde::Serialize;
 
 use crate::networks::redirects::Target;

@@ -15,7 +15,7 @@ use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Key, NetworkId};
 use flotilla_planner::overlay::ConfigResponse;
-use flotilla_planner::overlay::protocol::SwitchRequest;
+use flotilla_protocol::SwitchRequest;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::wait_until;
 use futures_util::StreamExt as _;

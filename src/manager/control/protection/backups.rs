@@ -8,10 +8,10 @@ use std::time::Duration;
 use flotilla_engine::ListKind;
 use flotilla_model::admin_api::{BackupRequest, Snapshot, VolumeJob};
 use flotilla_model::{Caller, Findings, NodeId, RequestId};
-use flotilla_planner::overlay::protocol::keeper::{
+use flotilla_planner::protection::backups::{self, Restore, Target, has_passed};
+use flotilla_protocol::keeper::{
     self, Content, INBOX, Installation, Job, Outcome, Repository, own_volume,
 };
-use flotilla_planner::protection::backups::{self, Restore, Target, has_passed};
 use flotilla_runtime::clock;
 use flotilla_state::VOLUME_RECOVERY;
 use flotilla_state::protection::{ProtectionStep, RepositoryStep};

@@ -4,8 +4,8 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::check_local_name;
 use flotilla_model::admin_api::{BackedUpVolume, Snapshot};
 use flotilla_model::files::Origin;
-use flotilla_planner::overlay::protocol::keeper::{Job, Outcome, Repository};
 use flotilla_planner::protection::names;
+use flotilla_protocol::keeper::{Job, Outcome, Repository};
 
 use super::Protector;
 use super::backups::{describe, snapshots_in};

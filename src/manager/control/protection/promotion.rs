@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use flotilla_model::admin_api::{PromoteOptions, Promotion};
 use flotilla_model::{Caller, Hold, NodeId, RequestId, Volume};
-use flotilla_planner::overlay::protocol::lease::{LEASE, MARGIN};
 use flotilla_planner::protection::{Statuses, failover, whereabouts};
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, StandbyGroup};
 use flotilla_planner::view::View;
+use flotilla_protocol::lease::{LEASE, MARGIN};
 use flotilla_runtime::clock;
 use flotilla_state::protection::ProtectionStep;
 use flotilla_state::volume_holds::Whereabouts;

@@ -5,9 +5,9 @@
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, OpenedRepository, RepositoryOptions};
 use flotilla_model::{BackupRepository, NodeId, Sealed};
-use flotilla_planner::overlay::protocol::agent::Secret;
-use flotilla_planner::overlay::protocol::keeper::{Job, Location, Outcome, Proxy, Repository};
 use flotilla_planner::protection::backups;
+use flotilla_protocol::agent::Secret;
+use flotilla_protocol::keeper::{Job, Location, Outcome, Proxy, Repository};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_state::protection::{self, RepositoryStep};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use flotilla_engine::ListKind;
 use flotilla_model::NodeId;
-use flotilla_planner::overlay::protocol::keeper::{Content, Installation, Job};
 use flotilla_planner::protection::{copies, copy_of, keeper_obstacle, primary_status};
 use flotilla_planner::scheduler::StandbyGroup;
+use flotilla_protocol::keeper::{Content, Installation, Job};
 use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
 use flotilla_state::protection::ProtectionStep;

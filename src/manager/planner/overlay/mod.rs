@@ -16,7 +16,6 @@ mod status;
 mod switch;
 
 pub use bridge::bridge;
-pub use flotilla_protocol as protocol;
 pub(crate) use image::ENTRYPOINT;
 pub use image::{InvalidExecutable, Program, SwitchImage};
 pub(crate) use problems::problem;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use api_compat::containers::dns::ContainerDns;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Network, NetworkId, NodeId, SubnetLayout};
+use flotilla_protocol::{Client, Resolution, SingleLabels, Upstream, Zone};
 
 use super::{View, address_in, is_internal, members};
-use crate::overlay::protocol::{Client, Resolution, SingleLabels, Upstream, Zone};
 use crate::overlay::{Attached, Attachment};
 use crate::view::overlay;
 

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use api_compat::json::view as json_view;
 use flotilla_model::inventory::{ClusterNetwork, Container, Node};
 use flotilla_model::{Network, NetworkId, NodeId, Overlay, SubnetLayout};
+use flotilla_protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
 use flotilla_protocol::tunnel::{self, Encryption};
+use flotilla_protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
 use flotilla_state::is_full_for;
 
 use super::View;
 use crate::access::conflicts::describe;
 use crate::access::ownership::team_of;
-use crate::overlay::protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
-use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
 use crate::overlay::{Program, SwitchImage};
 use crate::view::{moves, name_resolution, networks, services};
 

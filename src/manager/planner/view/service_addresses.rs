@@ -8,10 +8,10 @@ use std::sync::Arc;
 use api_compat::swarm::service_spec::{EndpointMode, ServiceSpec};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Network, NetworkId, Owner, Placement, Service, Task};
+use flotilla_protocol::VirtualAddress;
 use flotilla_state::{connections, service_addresses};
 
 use super::View;
-use crate::overlay::protocol::VirtualAddress;
 
 impl View<'_> {
     /// Returns the overlay networks in which a service needs a virtual IP.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_model::VolumeMove;
-use flotilla_planner::overlay::protocol::keeper::Job;
+use flotilla_protocol::keeper::Job;
 use flotilla_state::protection::{self, ProtectionStep};
 use flotilla_state::{Cluster, Command};
 

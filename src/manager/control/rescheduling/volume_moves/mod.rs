@@ -32,8 +32,8 @@ use flotilla_engine::{Host, ListKind, StartOutcome};
 use flotilla_model::{
     Caller, NodeId, Placement, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec,
 };
-use flotilla_planner::overlay::protocol::keeper::Job;
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
+use flotilla_protocol::keeper::Job;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::either;
 use flotilla_state::{Cluster, Command, MoveReason, protection, volume_moves};
