@@ -12,8 +12,7 @@ use crate::Error;
 use crate::background::{Attempt, Concurrent};
 use crate::leader::term::Term;
 
-/// How long changes are batched. While a volume's node is down, it is also the interval between rounds, because the
-/// failover depends on probes and timeouts.
+/// How long changes are batched. It is also the interval between rounds while a volume [may fail over](may_fail_over).
 const BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// The interval between rounds without a signal, for backups that become due and standbys that lack an image.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +39,7 @@ impl Concurrent for VolumeProtection<'_> {
                 return core.until_state(may_have_work).await;
             }
             tokio::time::sleep(BATCH_WINDOW).await;
-            if !is_any_primary_down(&core.cluster()) {
+            if !may_fail_over(&core.cluster()) {
                 let _ = tokio::time::timeout(RESYNC_INTERVAL - BATCH_WINDOW, signal).await;
             }
         }
@@ -84,9 +83,16 @@ fn may_have_work(cluster: &Cluster) -> bool {
     protection::volumes(cluster).next().is_some() || volume_holds::was_recovered(cluster)
 }
 
-fn is_any_primary_down(cluster: &Cluster) -> bool {
-    let mut primaries = protection::volumes(cluster).filter_map(|volume| volume.primary());
-    primaries.any(|node| !cluster.is_ready(node))
+/// Returns true if a volume's node is down or its standby is sealed. The next step then depends on probes, timeouts and the
+/// end of a promotion, none of which sends a signal.
+fn may_fail_over(cluster: &Cluster) -> bool {
+    protection::volumes(cluster).any(|volume| {
+        let is_sealed = volume
+            .protection
+            .standby
+            .is_some_and(|standby| standby.seal.is_some());
+        is_sealed || volume.primary().is_some_and(|node| !cluster.is_ready(node))
+    })
 }
 
 impl Protector {
