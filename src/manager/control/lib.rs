@@ -19,8 +19,8 @@
 //! | `services/` | [`Services`] | services, tasks, secrets and configs |
 //! | `autoscaling/` | [`Autoscaler`] | replica counts |
 //! | `agents/` | [`Agents`] | the ingress, the tunnel, the keeper and the socket agent on nodes |
-//! | `rescheduling/` | [`Rescheduler`] | failover, drains, rebalancing and volume moves |
-//! | `protection/` | [`Protector`] | backups and standby copies of volumes |
+//! | `rescheduling/` | [`Rescheduler`] | rescheduling from lost nodes, drains, rebalancing and volume moves |
+//! | `protection/` | [`Protector`] | backups, standby copies and failover of volumes |
 //!
 //! **Invariant**: a reservation is committed before any request to create, rename or start its container is sent.
 

@@ -39,7 +39,7 @@ pub(crate) trait Concurrent: Sync {
 
 /// The attempts at the items that are due or running.
 #[derive(Debug)]
-pub(crate) struct Attempts<W>(Mutex<BTreeMap<W, Attempt>>);
+pub(crate) struct WorkAttempts<W>(Mutex<BTreeMap<W, Attempt>>);
 
 /// The latest attempt at an item.
 #[derive(Debug, Clone, Default)]
@@ -53,13 +53,13 @@ pub(crate) struct Attempt {
     not_before: Option<Instant>,
 }
 
-impl<W> Default for Attempts<W> {
+impl<W> Default for WorkAttempts<W> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<W: Clone + Ord> Attempts<W> {
+impl<W: Clone + Ord> WorkAttempts<W> {
     /// Returns the latest attempt at an item.
     pub(crate) fn get(&self, work: &W) -> Option<Attempt> {
         self.0.lock().get(work).cloned()
@@ -108,7 +108,7 @@ impl<W: Clone + Ord> Attempts<W> {
 
 impl Background {
     /// Runs the items of a task as they become due, until the future is dropped.
-    pub(crate) async fn drive<T: Concurrent>(&self, task: &T, attempts: &Attempts<T::Work>) {
+    pub(crate) async fn drive<T: Concurrent>(&self, task: &T, attempts: &WorkAttempts<T::Work>) {
         self.register(T::NAME);
         let mut running = FuturesUnordered::new();
         loop {
@@ -128,7 +128,12 @@ impl Background {
         }
     }
 
-    async fn attempt<T: Concurrent>(&self, task: &T, attempts: &Attempts<T::Work>, work: T::Work) {
+    async fn attempt<T: Concurrent>(
+        &self,
+        task: &T,
+        attempts: &WorkAttempts<T::Work>,
+        work: T::Work,
+    ) {
         let began = clock::instant();
         let outcome = task.perform(&work).await;
         self.record(T::NAME, began, &outcome);

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use crate::Error;
 
-pub(crate) use self::concurrent::{Attempt, Attempts, Concurrent};
+pub(crate) use self::concurrent::{Attempt, Concurrent, WorkAttempts};
 
 /// A task that makes one pass at a time. Its fields hold what one pass leaves for the next.
 pub(crate) trait Periodic: Send {

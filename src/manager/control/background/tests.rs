@@ -76,7 +76,7 @@ impl Items {
 
     /// Drives the items while `script` runs, and returns the log.
     async fn during(&self, script: impl Future<Output = ()>) -> Vec<(&'static str, u64)> {
-        let (background, attempts) = (Background::default(), Attempts::default());
+        let (background, attempts) = (Background::default(), WorkAttempts::default());
         flotilla_runtime::wait::either(background.drive(self, &attempts), script).await;
         self.log.lock().clone()
     }

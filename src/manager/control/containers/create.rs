@@ -37,7 +37,7 @@ use raft_store::ProposeError;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::create_attempts::Attempts;
+use crate::containers::create_attempts::CreateAttempts;
 use crate::containers::engine_create::{self, Prepared, created, stored_needs};
 use crate::containers::{bind_paths, name_generator};
 use crate::job_error::log_if_failed;
@@ -109,7 +109,7 @@ impl Containers {
                 Err(next) => next,
             };
             self.expect_decided(&input, attempt)?;
-            let mut attempts = Attempts::new(self, &input, term, attempt);
+            let mut attempts = CreateAttempts::new(self, &input, term, attempt);
             loop {
                 if let Some(created) = attempts.try_once().await? {
                     return Ok(created);

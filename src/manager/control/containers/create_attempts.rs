@@ -24,7 +24,7 @@ use crate::leader::term::Term;
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A create in progress, with what its attempts have found out.
-pub(super) struct Attempts<'a> {
+pub(super) struct CreateAttempts<'a> {
     containers: &'a Containers,
     input: &'a CreateInput<'a>,
     term: Arc<Term>,
@@ -40,7 +40,7 @@ pub(super) struct Attempts<'a> {
     deadline: Instant,
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> CreateAttempts<'a> {
     pub(super) fn new(
         containers: &'a Containers,
         input: &'a CreateInput<'a>,

@@ -16,7 +16,7 @@ use flotilla_runtime::clock;
 use flotilla_state::monitoring::MonitoringStep;
 use parking_lot::Mutex;
 
-use crate::background::{Attempt, Attempts, Concurrent};
+use crate::background::{Attempt, Concurrent, WorkAttempts};
 use crate::{Core, Error, Images, Leadership};
 
 pub(crate) use check::remove_traces;
@@ -156,7 +156,7 @@ impl Disks {
         };
         self.core
             .background
-            .drive(&checks, &Attempts::default())
+            .drive(&checks, &WorkAttempts::default())
             .await;
     }
 

@@ -12,7 +12,7 @@ use super::Manager;
 use crate::cleanup::presence::Presence;
 use crate::job_error::JobError;
 use crate::leader::term::Term;
-use crate::services::file_upload::remove_files;
+use crate::services::secret_upload::remove_files;
 
 impl Manager {
     /// Runs a job.

@@ -37,7 +37,7 @@ use flotilla_state::{Cluster, Command, volume_holds};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
-use crate::background::{Attempt, Attempts};
+use crate::background::{Attempt, WorkAttempts};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
@@ -65,7 +65,7 @@ pub struct Protector {
 /// What one term knows about protected volumes.
 #[derive(Debug, Default)]
 pub(crate) struct ProtectionState {
-    attempts: Attempts<Work>,
+    attempts: WorkAttempts<Work>,
     /// The volumes that are being promoted.
     promoting: InProgress<String>,
     /// Why volumes could not be promoted now.

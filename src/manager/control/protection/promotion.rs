@@ -5,7 +5,10 @@
 //! | commit a seal: the standby grants no more leases | the next leader unseals, and decides again |
 //! | wait until the standby reports that the lease has expired | the same |
 //! | commit: volumes and containers are on the standby | the next leader installs the copies |
-//! | the standby installs the copies, then creates the containers | repeated |
+//! | the standby's keeper installs the copies, and the reconciler creates the containers there | repeated |
+//!
+//! Nothing here calls a keeper. The [agents](crate::agents) send each committed seal to the standby with its next
+//! configuration, and collect its reports.
 
 use std::sync::Arc;
 use std::time::Duration;

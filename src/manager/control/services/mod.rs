@@ -1,11 +1,11 @@
 //! Swarm services: their specs, tasks, secrets and configs.
 
 pub(crate) mod connections;
-pub(crate) mod file_upload;
 mod files;
 mod images;
 mod operations;
 mod rotation;
+pub(crate) mod secret_upload;
 pub(crate) mod sockets;
 pub(crate) mod tag_pulls;
 mod task_containers;

@@ -17,7 +17,7 @@ use crate::containers::engine_create::{failure, failure_reason};
 use crate::engine_calls::{REMOVAL_TIMEOUT, stop};
 use crate::job_error::{JobError, log_if_failed};
 use crate::leader::term::Term;
-use crate::services::file_upload;
+use crate::services::secret_upload;
 use crate::services::task_files::WithFiles;
 
 /// Timeout for all switches to take a task out of its services' addresses.
@@ -102,7 +102,7 @@ impl Services {
             return Ok(());
         };
         if let Some(known) = WithFiles::find(&cluster, placement) {
-            let removed = file_upload::remove_files(host, known.task()).await;
+            let removed = secret_upload::remove_files(host, known.task()).await;
             log_if_failed(host, &known.task(), &removed.map_err(JobError::from));
         }
         let request = placement.request;

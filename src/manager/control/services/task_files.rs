@@ -18,7 +18,7 @@ use flotilla_state::Cluster;
 
 use super::Services;
 use crate::Error;
-use crate::services::file_upload::Upload;
+use crate::services::secret_upload::Upload;
 
 /// A task that has secrets or configs.
 pub(crate) struct WithFiles {

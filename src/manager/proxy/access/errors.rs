@@ -14,8 +14,12 @@ use crate::forward::exchange::Exchange;
 use crate::forward::read_error;
 use crate::forward::reply::{Outcome, from_manager};
 
-/// Handles a team's create or rename of a container, whose name may be taken.
-pub(super) async fn name_container(proxy: &Proxy, team: &Team, exchange: Exchange) -> Outcome {
+/// Runs the handler of a team's create or rename. If the name is taken, the error hides another owner's container.
+pub(super) async fn run_hiding_name_holder(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: Exchange,
+) -> Outcome {
     let name = exchange
         .query()?
         .text("name")

@@ -82,7 +82,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             Operation::ContainerCreate | Operation::ContainerRename
         )
     {
-        return errors::name_container(proxy, team, exchange).await;
+        return errors::run_hiding_name_holder(proxy, team, exchange).await;
     }
     let mut reply = proxy.run_handler(exchange).await?;
     if !reply.status().is_success() || !Route::of(operation).filter.applies_to(role) {

@@ -1,4 +1,15 @@
-//! Checks each request and dispatches it to its handler.
+//! Checks each request and dispatches it to its handler. A request of the Docker API passes these methods in order:
+//!
+//! | method | step |
+//! | --- | --- |
+//! | `respond_to_client` | checks the origin and the certificate, and finds the route; [`own_routes`] takes the admin API |
+//! | `admit` | checks the role, and starts the audit entry |
+//! | `perform` | diverts the requests for one node's socket, and adds the files of a local client |
+//! | `execute` | diverts a team's builds to its builder |
+//! | `execute_in_cluster` | sends a change to the leader, where the remaining steps run |
+//! | `handle` | shows and checks the owners of objects |
+//! | `handle_by_role` | confines a client that is not an admin |
+//! | `run_handler` | calls the operation's handler |
 
 use std::ops::ControlFlow;
 use std::pin::pin;
