@@ -110,24 +110,18 @@ impl Client {
 
     /// Reads the full response to the request sent by [`Self::begin`].
     pub fn finish(&mut self, method: &str, path: &str, expected: u16) -> Result<&[u8]> {
-        let (status, body) = self.response(method)?;
-        ensure!(
-            status == expected,
-            "{method} {path} returned {status}: {}",
-            String::from_utf8_lossy(body)
-        );
-        Ok(body)
-    }
-
-    /// Like [`Self::finish`], but returns the status with the body.
-    pub fn response(&mut self, method: &str) -> Result<(u16, &[u8])> {
         let (status, length) = self.head(method)?;
         let mut body = std::mem::take(&mut self.body);
         body.clear();
         let read = self.read_body(length, &mut |bytes| body.extend_from_slice(bytes));
         self.body = body;
         read?;
-        Ok((status, &self.body))
+        ensure!(
+            status == expected,
+            "{method} {path} returned {status}: {}",
+            String::from_utf8_lossy(&self.body)
+        );
+        Ok(&self.body)
     }
 
     /// Sends `GET path` and counts the bytes of the body without keeping them.
