@@ -320,17 +320,19 @@ fn one_of(filters: &Filters, key: &str, what: &str, known: &[&str]) -> Result<()
 fn ports(filters: &Filters, key: &str) -> Result<Vec<PortRange>, ApiError> {
     filters
         .get(key)
-        .map(|value| port_range(key, value).map_err(ApiError::bad_parameter))
+        .map(|value| port_range(key, value))
         .collect()
 }
 
-fn port_range(key: &str, value: &str) -> Result<PortRange, String> {
+fn port_range(key: &str, value: &str) -> Result<PortRange, ApiError> {
     if value.contains(':') {
-        return Err(format!(
+        return Err(ApiError::bad_parameter(format!(
             "filter for '{key}' should not contain ':': {value}"
-        ));
+        )));
     }
-    let problem = |text: String| format!("error while looking up for {key} {value}: {text}");
+    let problem = |text: String| {
+        ApiError::bad_parameter(format!("error while looking up for {key} {value}: {text}"))
+    };
     let number = |text| {
         strconv::parse_port(text).map_err(|error| problem(error.with_function("strconv.ParseUint")))
     };

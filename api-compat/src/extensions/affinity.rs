@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use crate::extensions::constraint::{self, Parts, Pattern};
+use crate::extensions::constraint::{self, Parts, Pattern, Problem};
 
 /// A rule that places a container with, or away from, another container or an image.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub enum Subject {
 #[error("invalid affinity {}: {problem}", crate::go::strconv::quote(.text))]
 pub struct BadAffinity {
     text: String,
-    problem: String,
+    problem: Problem,
 }
 
 impl Affinity {
@@ -100,32 +100,26 @@ impl PartialEq for Affinity {
 
 impl Eq for Affinity {}
 
-fn read(text: &str) -> Result<Affinity, String> {
+fn read(text: &str) -> Result<Affinity, Problem> {
     let Parts {
         key,
         negated,
         soft,
         value,
-    } = constraint::split(text).map_err(|problem| problem.replace("zone==b", "container==web"))?;
+    } = constraint::split(text).map_err(with_affinity_example)?;
     constraint::check_key(key)?;
     let (subject, value) = match &*key.to_ascii_lowercase() {
         "container" => (Subject::Container, value),
         "image" => (Subject::Image, value),
         "label" => match value.split_once('=') {
-            Some(("", _)) => {
-                return Err("missing label key, as in label==tier or label==tier=front".to_owned());
-            }
+            Some(("", _)) => return Err(Problem::MissingLabelKey),
             Some((_, "")) => {
-                return Err(format!("expected a label value, as in label=={value}front"));
+                return Err(Problem::MissingLabelValue(value.to_owned()));
             }
             Some((label, value)) => (Subject::Label(label.to_owned()), value),
             None => (Subject::HasLabel(value.to_owned()), "*"),
         },
-        "node" => {
-            return Err(format!(
-                "affinities apply to containers and images: to select a node, use a constraint, as in constraint:{text}"
-            ));
-        }
+        "node" => return Err(Problem::AffinityToNode(text.to_owned())),
         _ => (Subject::Label(key.to_owned()), value),
     };
     Ok(Affinity {
@@ -135,6 +129,17 @@ fn read(text: &str) -> Result<Affinity, String> {
         soft,
         pattern: constraint::pattern(value, false)?,
     })
+}
+
+/// Replaces the default example, which is a constraint.
+fn with_affinity_example(mut problem: Problem) -> Problem {
+    if let Problem::MissingOperator { example }
+    | Problem::MissingValue { example }
+    | Problem::NegatedValue { example } = &mut problem
+    {
+        *example = example.replace("zone==b", "container==web");
+    }
+    problem
 }
 
 #[cfg(test)]

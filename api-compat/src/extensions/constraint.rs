@@ -69,7 +69,50 @@ pub(crate) enum Pattern {
 #[error("invalid constraint {}: {problem}", crate::go::strconv::quote(.text))]
 pub struct BadConstraint {
     text: String,
-    problem: String,
+    problem: Problem,
+}
+
+/// What is wrong with a constraint or an affinity.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Problem {
+    #[error("expected == or !=, as in {example}")]
+    MissingOperator { example: String },
+    #[error("a value must follow the operator, as in {example}")]
+    MissingValue { example: String },
+    #[error("unexpected = after the operator {operator}")]
+    ExtraEqualsSign { operator: String },
+    #[error("negation is written with !=, as in {example}")]
+    NegatedValue { example: String },
+    #[error("the value contains a control character")]
+    ControlCharacter,
+    #[error(
+        "{} is not a valid key: it must start with a letter, a digit or _, and contain only letters, digits, -, _, . and /",
+        crate::go::strconv::quote(.0)
+    )]
+    InvalidKey(String),
+    #[error(
+        "{0} is not one of node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
+         node.labels.NAME, engine.labels.NAME; for a label of that name, use engine.labels.{0}"
+    )]
+    UnknownProperty(String),
+    #[error("expected a node name on both sides of each separator, as in node==host1|host2")]
+    EmptyNodeName,
+    #[error("{0} is not a valid regular expression, as in /host[0-9]+/")]
+    InvalidRegex(String),
+    #[error("the pattern is too long")]
+    PatternTooLong,
+    #[error("{0} is neither an IP address nor a network, as in 10.0.0.5 or 10.0.0.0/24")]
+    InvalidNetwork(String),
+    #[error("a whitelist must list nodes, as in node==host1|host2")]
+    WhitelistWithoutNodes,
+    #[error("missing label key, as in label==tier or label==tier=front")]
+    MissingLabelKey,
+    #[error("expected a label value, as in label=={0}front")]
+    MissingLabelValue(String),
+    #[error(
+        "affinities apply to containers and images: to select a node, use a constraint, as in constraint:{0}"
+    )]
+    AffinityToNode(String),
 }
 
 /// Memory limit for one compiled regular expression. No realistic pattern needs more.
@@ -91,7 +134,7 @@ impl Constraint {
             return Self::parse(text);
         }
         Err(BadConstraint {
-            problem: "a whitelist must list nodes, as in node==host1|host2".to_owned(),
+            problem: Problem::WhitelistWithoutNodes,
             text: text.trim().to_owned(),
         })
     }
@@ -146,7 +189,7 @@ impl fmt::Display for Key {
     }
 }
 
-fn read(text: &str) -> Result<Constraint, String> {
+fn read(text: &str) -> Result<Constraint, Problem> {
     let parts = split(text)?;
     let key = parse_key(parts.key)?;
     let pattern = parse_pattern(&key, parts.value)?;
@@ -203,11 +246,12 @@ impl RawExpression<'_> {
 }
 
 /// Splits an expression into its parts. The error suggests the correct form.
-pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
+pub(crate) fn split(text: &str) -> Result<Parts<'_>, Problem> {
     let operators = [text.find("=="), text.find("!=")];
     let at = operators.into_iter().flatten().min();
-    let at =
-        at.ok_or_else(|| format!("expected == or !=, as in {}", split_raw(text).suggestion()))?;
+    let at = at.ok_or_else(|| Problem::MissingOperator {
+        example: split_raw(text).suggestion(),
+    })?;
     let (key, rest) = text.split_at(at);
     let (operator, value) = rest.split_at(2);
     let key = key.trim_end();
@@ -217,19 +261,23 @@ pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
         None => (false, value),
     };
     if value.is_empty() {
-        return Err(format!(
-            "a value must follow the operator, as in {key}{operator}b"
-        ));
+        return Err(Problem::MissingValue {
+            example: format!("{key}{operator}b"),
+        });
     }
     if value.starts_with('=') {
-        return Err(format!("unexpected = after the operator {operator}"));
+        return Err(Problem::ExtraEqualsSign {
+            operator: operator.to_owned(),
+        });
     }
     // No valid value begins with `!`, and dropping it would invert the condition.
     if let Some(rest) = value.strip_prefix('!') {
-        return Err(format!("negation is written with !=, as in {key}!={rest}"));
+        return Err(Problem::NegatedValue {
+            example: format!("{key}!={rest}"),
+        });
     }
     if value.contains(char::is_control) {
-        return Err("the value contains a control character".to_owned());
+        return Err(Problem::ControlCharacter);
     }
     Ok(Parts {
         key,
@@ -240,19 +288,16 @@ pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
 }
 
 /// Validates the syntax of a key.
-pub(crate) fn check_key(text: &str) -> Result<(), String> {
+pub(crate) fn check_key(text: &str) -> Result<(), Problem> {
     let first = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     let rest = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     if !first || !text.chars().all(rest) {
-        return Err(format!(
-            "{} is not a valid key: it must start with a letter, a digit or _, and contain only letters, digits, -, _, . and /",
-            crate::go::strconv::quote(text)
-        ));
+        return Err(Problem::InvalidKey(text.to_owned()));
     }
     Ok(())
 }
 
-fn parse_key(text: &str) -> Result<Key, String> {
+fn parse_key(text: &str) -> Result<Key, Problem> {
     check_key(text)?;
     if text.eq_ignore_ascii_case("node") {
         return Ok(Key::Node);
@@ -272,10 +317,9 @@ fn parse_key(text: &str) -> Result<Key, String> {
         "node.platform.os" => Ok(Key::Os),
         "node.platform.arch" => Ok(Key::Arch),
         // A typo here must not become a condition that every node meets, or none.
-        _ if lower.starts_with("node.") || lower.starts_with("engine.") => Err(format!(
-            "{text} is not one of node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
-             node.labels.NAME, engine.labels.NAME; for a label of that name, use engine.labels.{text}"
-        )),
+        _ if lower.starts_with("node.") || lower.starts_with("engine.") => {
+            Err(Problem::UnknownProperty(text.to_owned()))
+        }
         _ => Ok(Key::Bare(text.to_owned())),
     }
 }
@@ -286,7 +330,7 @@ fn strip_prefix_ignore_case(text: &str, prefix: &str) -> Option<String> {
     (front.eq_ignore_ascii_case(prefix) && !name.is_empty()).then(|| name.to_owned())
 }
 
-fn parse_pattern(key: &Key, value: &str) -> Result<Pattern, String> {
+fn parse_pattern(key: &Key, value: &str) -> Result<Pattern, Problem> {
     if *key == Key::Address {
         return parse_network(value);
     }
@@ -297,38 +341,35 @@ fn parse_pattern(key: &Key, value: &str) -> Result<Pattern, String> {
 }
 
 /// Reads a pattern for node names, or several separated by `|` or `,`. Node names contain neither character.
-fn parse_names(value: &str) -> Result<Pattern, String> {
+fn parse_names(value: &str) -> Result<Pattern, Problem> {
     let is_regex = value.len() > 1 && value.starts_with('/') && value.ends_with('/');
     if is_regex || !value.contains(['|', ',']) {
         return pattern(value, false);
     }
     let names = value.split(['|', ',']).map(str::trim);
     let names = names.map(|name| match name {
-        "" => Err(
-            "expected a node name on both sides of each separator, as in node==host1|host2"
-                .to_owned(),
-        ),
+        "" => Err(Problem::EmptyNodeName),
         name => pattern(name, false),
     });
     names.collect::<Result<_, _>>().map(Pattern::OneOf)
 }
 
 /// Parses a literal, a glob or a regular expression.
-pub(crate) fn pattern(value: &str, ignore_case: bool) -> Result<Pattern, String> {
+pub(crate) fn pattern(value: &str, ignore_case: bool) -> Result<Pattern, Problem> {
     let inside = value
         .strip_prefix('/')
         .and_then(|rest| rest.strip_suffix('/'));
     if let Some(regex) = inside.filter(|regex| !regex.is_empty()) {
         return compile(regex, ignore_case)
             .map(Pattern::Regex)
-            .map_err(|_| format!("{value} is not a valid regular expression, as in /host[0-9]+/"));
+            .map_err(|_| Problem::InvalidRegex(value.to_owned()));
     }
     if value.contains('*') {
         let parts: Vec<_> = value.split('*').map(regex::escape).collect();
         let glob = format!("^{}$", parts.join("(?s:.*)"));
         return compile(&glob, ignore_case)
             .map(Pattern::Regex)
-            .map_err(|_| "the pattern is too long".to_owned());
+            .map_err(|_| Problem::PatternTooLong);
     }
     Ok(Pattern::Text {
         text: value.to_owned(),
@@ -342,12 +383,12 @@ fn compile(pattern: &str, ignore_case: bool) -> Result<Regex, regex::Error> {
         .build()
 }
 
-fn parse_network(value: &str) -> Result<Pattern, String> {
+fn parse_network(value: &str) -> Result<Pattern, Problem> {
     let address = value.parse::<IpAddr>().ok();
     let network = address.map(IpNet::from).or_else(|| cidr::parse(value));
-    network.map(Pattern::Network).ok_or_else(|| {
-        format!("{value} is neither an IP address nor a network, as in 10.0.0.5 or 10.0.0.0/24")
-    })
+    network
+        .map(Pattern::Network)
+        .ok_or_else(|| Problem::InvalidNetwork(value.to_owned()))
 }
 
 impl Pattern {

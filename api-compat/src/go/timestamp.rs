@@ -15,7 +15,9 @@ pub fn parse_unix(value: &str) -> Result<Option<Timestamp>, ApiError> {
     if value.is_empty() {
         return Ok(None);
     }
-    unix(value).map(Some).map_err(ApiError::bad_parameter)
+    unix(value)
+        .map(Some)
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))
 }
 
 /// Parses every form: a Unix time, an RFC 3339 time or a part of one, or a Go duration before `now`; `None` if empty.
@@ -23,7 +25,9 @@ pub fn parse(value: &str, now: Timestamp) -> Result<Option<Timestamp>, ApiError>
     if value.is_empty() {
         return Ok(None);
     }
-    read(value, now).map(Some).map_err(ApiError::bad_parameter)
+    read(value, now)
+        .map(Some)
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))
 }
 
 /// Returns the time as Go's `RFC3339Nano` prints it in UTC: no trailing zeros.
@@ -88,43 +92,55 @@ pub fn parse_go_duration(text: &str) -> Option<i64> {
     i64::try_from(if negative { -total } else { total }).ok()
 }
 
-fn unix(value: &str) -> Result<Timestamp, String> {
-    let go_error = |error: strconv::ParseError| error.with_function("strconv.ParseInt");
+/// An invalid time, with Go's message.
+#[derive(Debug, thiserror::Error)]
+enum TimeError {
+    #[error("{}", .0.with_function("strconv.ParseInt"))]
+    Number(strconv::ParseError),
+    #[error("failed to parse value as time or duration: {}", quote(.0))]
+    Unrecognised(String),
+    #[error(
+        "parsing time {} as {}: cannot parse {} as {}",
+        quote(.value), quote(.layout), quote(.rest), quote(.element)
+    )]
+    LayoutMismatch {
+        value: String,
+        layout: &'static str,
+        rest: String,
+        element: &'static str,
+    },
+    #[error("parsing time {}: {field} out of range", quote(.value))]
+    OutOfRange { value: String, field: &'static str },
+    #[error("parsing time {}: extra text: {}", quote(.value), quote(.rest))]
+    ExtraText { value: String, rest: String },
+}
+
+fn unix(value: &str) -> Result<Timestamp, TimeError> {
     let (seconds, fraction) = value
         .split_once('.')
         .map_or((value, None), |(s, n)| (s, Some(n)));
-    let seconds = strconv::parse_int(seconds).map_err(go_error)?;
+    let seconds = strconv::parse_int(seconds).map_err(TimeError::Number)?;
     let nanos = match fraction {
         None => 0,
         Some(text) => {
             let digits = i32::try_from(text.len()).unwrap_or(i32::MAX);
             // As the engine does: scaled as a float, so more than nine digits are truncated.
-            (strconv::parse_int(text).map_err(go_error)? as f64
+            (strconv::parse_int(text).map_err(TimeError::Number)? as f64
                 * 10_f64.powi(9_i32.saturating_sub(digits))) as i64
         }
     };
-    let out_of_range = || {
-        format!(
-            "failed to parse value as time or duration: {}",
-            quote(value)
-        )
-    };
+    let out_of_range = || TimeError::Unrecognised(value.to_owned());
     let time = Timestamp::from_second(seconds).map_err(|_| out_of_range())?;
     time.checked_add(jiff::SignedDuration::from_nanos(nanos))
         .map_err(|_| out_of_range())
 }
 
-fn read(value: &str, now: Timestamp) -> Result<Timestamp, String> {
+fn read(value: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
     if value != "0"
         && let Some(nanos) = parse_go_duration(value)
     {
         let then = now.checked_sub(jiff::SignedDuration::from_nanos(nanos));
-        let then = then.map_err(|_| {
-            format!(
-                "failed to parse value as time or duration: {}",
-                quote(value)
-            )
-        })?;
+        let then = then.map_err(|_| TimeError::Unrecognised(value.to_owned()))?;
         let seconds = then.as_nanosecond().div_euclid(1_000_000_000);
         let seconds = i64::try_from(seconds).unwrap_or_default();
         return Ok(Timestamp::from_second(seconds).unwrap_or(then));
@@ -132,12 +148,7 @@ fn read(value: &str, now: Timestamp) -> Result<Timestamp, String> {
     match read_layout(value, layout(value)) {
         Ok(time) => Ok(time),
         Err(error) if value.contains('-') => Err(error),
-        Err(_) => unix(value).map_err(|_| {
-            format!(
-                "failed to parse value as time or duration: {}",
-                quote(value)
-            )
-        }),
+        Err(_) => unix(value).map_err(|_| TimeError::Unrecognised(value.to_owned())),
     }
 }
 
@@ -173,18 +184,18 @@ fn layout(value: &str) -> &'static str {
 }
 
 /// Go's `time.Parse` for the layouts above.
-fn read_layout(value: &str, layout: &str) -> Result<Timestamp, String> {
+fn read_layout(value: &str, layout: &'static str) -> Result<Timestamp, TimeError> {
     const ELEMENTS: [&str; 8] = ["2006", "01", "02", "15", "04", "05", ".999999999", "Z07:00"];
-    let parse_error = |rest: &str, element: &str| {
-        format!(
-            "parsing time {} as {}: cannot parse {} as {}",
-            quote(value),
-            quote(layout),
-            quote(rest),
-            quote(element)
-        )
+    let parse_error = |rest: &str, element: &'static str| TimeError::LayoutMismatch {
+        value: value.to_owned(),
+        layout,
+        rest: rest.to_owned(),
+        element,
     };
-    let out_of_range = |what: &str| format!("parsing time {}: {what} out of range", quote(value));
+    let out_of_range = |field| TimeError::OutOfRange {
+        value: value.to_owned(),
+        field,
+    };
     let mut fields = [1_i64, 1, 1, 0, 0, 0];
     let (mut nanos, mut offset) = (0_i64, 0_i64);
     let (mut pattern, mut rest) = (layout, value);
@@ -235,11 +246,10 @@ fn read_layout(value: &str, layout: &str) -> Result<Timestamp, String> {
         }
     }
     if !rest.is_empty() {
-        return Err(format!(
-            "parsing time {}: extra text: {}",
-            quote(value),
-            quote(rest)
-        ));
+        return Err(TimeError::ExtraText {
+            value: value.to_owned(),
+            rest: rest.to_owned(),
+        });
     }
     let small = |field: i64| i8::try_from(field).unwrap_or(-1);
     let year = i16::try_from(fields[0]).unwrap_or(-1);

@@ -24,12 +24,22 @@ struct Pair {
     raw: String,
 }
 
+/// A pair that Go does not accept.
+#[derive(Debug, thiserror::Error)]
+enum MalformedPair {
+    #[error("invalid semicolon separator in query")]
+    Semicolon,
+    /// Has the invalid escape, at most three bytes long.
+    #[error("invalid URL escape {}", strconv::quote(.0))]
+    Escape(String),
+}
+
 impl Query {
     /// Parses the text after the `?`. A bad escape or a semicolon is the engine's 400 (`invalid URL escape "%zz"`).
     pub fn parse(raw: &str) -> Result<Self, ApiError> {
         match Self::read(raw) {
             (query, None) => Ok(query),
-            (_, Some(problem)) => Err(ApiError::bad_parameter(problem)),
+            (_, Some(problem)) => Err(ApiError::bad_parameter(problem.to_string())),
         }
     }
 
@@ -39,12 +49,12 @@ impl Query {
         Self::read(raw).0
     }
 
-    fn read(raw: &str) -> (Self, Option<String>) {
+    fn read(raw: &str) -> (Self, Option<MalformedPair>) {
         let mut problem = None;
         let mut pairs = Vec::new();
         for part in raw.split('&').filter(|part| !part.is_empty()) {
             if part.contains(';') {
-                problem.get_or_insert("invalid semicolon separator in query".to_owned());
+                problem.get_or_insert(MalformedPair::Semicolon);
                 continue;
             }
             let (key, value) = part.split_once('=').unwrap_or((part, ""));
@@ -55,7 +65,7 @@ impl Query {
                     raw: part.to_owned(),
                 }),
                 (Err(bad), _) | (_, Err(bad)) => {
-                    problem.get_or_insert(format!("invalid URL escape {}", strconv::quote(&bad)));
+                    problem.get_or_insert(bad);
                 }
             }
         }
@@ -171,14 +181,15 @@ fn escape(text: &str) -> String {
     utf8_percent_encode(text, IN_QUERY).to_string()
 }
 
-/// Decodes `%xx` and `+`. The error is the invalid escape, at most three bytes long.
-fn unescape(text: &str) -> Result<String, String> {
+/// Decodes `%xx` and `+`.
+fn unescape(text: &str) -> Result<String, MalformedPair> {
     let bytes = text.as_bytes();
     for (at, _) in bytes.iter().enumerate().filter(|(_, byte)| **byte == b'%') {
         let digits = bytes.get(at + 1..at + 3);
         if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
             let end = bytes.len().min(at + 3);
-            return Err(String::from_utf8_lossy(&bytes[at..end]).into_owned());
+            let escape = String::from_utf8_lossy(&bytes[at..end]);
+            return Err(MalformedPair::Escape(escape.into_owned()));
         }
     }
     let spaced = text.replace('+', " ");

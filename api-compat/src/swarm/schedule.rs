@@ -15,6 +15,8 @@ use crate::protocol::error::ApiError;
 const CATCH_UP_MINUTES: i64 = 60;
 /// The number of fields before the time zone.
 const FIELDS: usize = 5;
+/// The expected form, for error messages.
+const FORM: &str = "must be like `0 3 * * *` or `0 3 * * MON Europe/Berlin`";
 /// Cron's schedule macros.
 const MACROS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
@@ -25,6 +27,23 @@ const MACROS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
 ];
+
+/// An unusable schedule. The message completes a sentence that begins with the label.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScheduleError {
+    #[error("{FORM}")]
+    NotAscii,
+    #[error("{FORM}: {0}")]
+    Syntax(#[from] cronexpr::Error),
+    #[error("matches no date within four years: {0}")]
+    NeverDue(String),
+    #[error(
+        "belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"
+    )]
+    OnContainers,
+    #[error("is for jobs: use the mode replicated-job or global-job")]
+    NotAJob,
+}
 
 /// A job's cron schedule.
 #[derive(Debug, Clone)]
@@ -42,13 +61,13 @@ impl Schedule {
         Self::new(spec.labels.get(SCHEDULE)?).ok()
     }
 
-    /// Parses a schedule. The error completes a sentence about it.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    /// Parses a schedule.
+    pub(crate) fn parse(text: &str) -> Result<Self, ScheduleError> {
         check_text(text)?;
         Self::new(text)
     }
 
-    fn new(text: &str) -> Result<Self, String> {
+    fn new(text: &str) -> Result<Self, ScheduleError> {
         Ok(Self(crontab(text)?, words(text)))
     }
 
@@ -81,24 +100,22 @@ impl Schedule {
 /// Rejects a schedule that would never run.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
     let checked = match spec.labels.get(SCHEDULE) {
-        _ if spec.task.container.labels.contains_key(SCHEDULE) => Err(
-            "belongs on the service, not on its containers: use --label, or deploy.labels in a stack file".to_owned(),
-        ),
+        _ if spec.task.container.labels.contains_key(SCHEDULE) => Err(ScheduleError::OnContainers),
         None => Ok(()),
         Some(text) if spec.mode.is_job() => check_text(text),
-        Some(_) => Err("is for jobs: use the mode replicated-job or global-job".to_owned()),
+        Some(_) => Err(ScheduleError::NotAJob),
     };
     checked.map_err(|reason| ApiError::bad_parameter(format!("the label {SCHEDULE} {reason}")))
 }
 
-fn check_text(text: &str) -> Result<(), String> {
+fn check_text(text: &str) -> Result<(), ScheduleError> {
     crontab(text)?;
     let mut in_utc = words(text);
     in_utc.truncate(FIELDS);
     let first = crontab(&in_utc.join(" "))?.find_next(Timestamp::UNIX_EPOCH);
     first
         .map(drop)
-        .map_err(|_| format!("matches no date within four years: {text}"))
+        .map_err(|_| ScheduleError::NeverDue(text.to_owned()))
 }
 
 /// Returns the fields in upper case, then the time zone. Expands a macro, and moves a leading `CRON_TZ=ZONE` to the
@@ -118,15 +135,14 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-fn crontab(text: &str) -> Result<Crontab, String> {
+fn crontab(text: &str) -> Result<Crontab, ScheduleError> {
     let text = words(text).join(" ");
-    let form = "must be like `0 3 * * *` or `0 3 * * MON Europe/Berlin`";
     if !text.is_ascii() {
-        return Err(form.to_owned());
+        return Err(ScheduleError::NotAscii);
     }
     let mut options = ParseOptions::default();
     options.fallback_timezone_option = FallbackTimezoneOption::UTC;
-    cronexpr::parse_crontab_with(&text, options).map_err(|reason| format!("{form}: {reason}"))
+    cronexpr::parse_crontab_with(&text, options).map_err(ScheduleError::Syntax)
 }
 
 #[cfg(test)]
@@ -202,7 +218,7 @@ mod tests {
 
     #[test]
     fn schedule_that_never_runs_is_rejected() {
-        assert_eq!(check_text("0 0 29 2 * Asia/Tokyo"), Ok(()));
+        check_text("0 0 29 2 * Asia/Tokyo").expect("a leap day");
         for text in [
             "",
             "0 3",

@@ -19,7 +19,7 @@ use super::container_spec::{ContainerSpec, Mount};
 use super::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use super::task_files;
 use super::task_spec::{NetworkAttachment, Resources};
-use super::template::{Context, Facts};
+use super::template::{Context, Facts, TemplateError};
 use crate::extensions::generic_resources;
 use crate::extensions::ingress::{self, IngressPort};
 use crate::extensions::labels;
@@ -118,7 +118,8 @@ impl TaskContext<'_> {
 pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
     let spec = ServiceSpec::parse(task.spec).map_err(|error| Rejected(error.message))?;
     let container = &spec.task.container;
-    let expanded = Expanded::of(container, &task.templates(&spec)).map_err(Rejected)?;
+    let expanded = Expanded::of(container, &task.templates(&spec))
+        .map_err(|error| Rejected(error.to_string()))?;
     let mut body = container.config.clone();
     let mut put = |name: &str, value: Value| body.insert(name.to_owned(), value);
     put("Image", json!(image(&container.image)));
@@ -194,7 +195,8 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
         generic: &BTreeMap::new(),
     };
     let container = &spec.task.container;
-    Expanded::of(container, &task.templates(spec)).map_err(ApiError::bad_parameter)?;
+    Expanded::of(container, &task.templates(spec))
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     if let Some((one, other)) = task_files::conflict(&task_files::files(container)) {
         return Err(ApiError::bad_parameter(format!(
             "'{}' and '{}' have a conflicting target: '{}'",
@@ -224,57 +226,82 @@ struct Expanded {
     mounts: Vec<Value>,
 }
 
+/// A template that fails, or a mount that is invalid once it is expanded.
+#[derive(Debug, thiserror::Error)]
+enum ExpandError {
+    #[error("expanding env failed: expanding env {}: {source}", quote(.entry))]
+    Env {
+        entry: String,
+        source: TemplateError,
+    },
+    #[error("expanding hostname failed: {0}")]
+    Hostname(#[source] TemplateError),
+    #[error("expanding mounts failed: expanding {field} {}: {source}", quote(.text))]
+    Mount {
+        field: &'static str,
+        text: String,
+        source: TemplateError,
+    },
+    #[error("ContainerSpec: duplicate mount point: {0}")]
+    DuplicateTarget(String),
+    #[error("invalid mount target, must be an absolute path: {0}")]
+    RelativeTarget(String),
+    #[error("invalid bind mount source, must be an absolute path: {0}")]
+    RelativeBindSource(String),
+    #[error("invalid volume mount source, must not be an absolute path: {0}")]
+    AbsoluteVolumeSource(String),
+    #[error("invalid tmpfs source, source must be empty")]
+    TmpfsWithSource,
+    #[error("invalid {kind} source, source must not be empty")]
+    MissingSource { kind: String },
+}
+
 impl Expanded {
-    fn of(container: &ContainerSpec, context: &Context) -> Result<Self, String> {
+    fn of(container: &ContainerSpec, context: &Context) -> Result<Self, ExpandError> {
         let env = container.env.iter().map(|entry| {
             let Some((name, value)) = entry.split_once('=') else {
                 return Ok(entry.clone());
             };
             let value = context.expand(value);
-            let value = value.map_err(|error| {
-                format!(
-                    "expanding env failed: expanding env {}: {error}",
-                    quote(entry)
-                )
+            let value = value.map_err(|source| ExpandError::Env {
+                entry: entry.clone(),
+                source,
             })?;
-            Ok::<_, String>(format!("{name}={value}"))
+            Ok::<_, ExpandError>(format!("{name}={value}"))
         });
         let hostname = context.expand(&container.hostname);
         let mut targets = std::collections::BTreeSet::new();
         let mounts = container.mounts.iter().map(|mount| {
             let mount = expanded_mount(mount, context)?;
             let target = mount["Target"].as_str().unwrap_or_default().to_owned();
-            match targets.contains(&target) {
-                true => Err(format!("ContainerSpec: duplicate mount point: {target}")),
-                false => {
-                    targets.insert(target);
-                    Ok(mount)
-                }
+            if targets.contains(&target) {
+                return Err(ExpandError::DuplicateTarget(target));
             }
+            targets.insert(target);
+            Ok(mount)
         });
         Ok(Self {
             env: env.collect::<Result<_, _>>()?,
-            hostname: hostname.map_err(|error| format!("expanding hostname failed: {error}"))?,
+            hostname: hostname.map_err(ExpandError::Hostname)?,
             mounts: mounts.collect::<Result<_, _>>()?,
         })
     }
 }
 
-fn expanded_mount(mount: &Mount, context: &Context) -> Result<Value, String> {
-    let expand = |what: &str, text: &str| {
+fn expanded_mount(mount: &Mount, context: &Context) -> Result<Value, ExpandError> {
+    let expand = |field: &'static str, text: &str| {
         let expanded = context.expand(text);
-        expanded.map_err(|error| {
-            format!(
-                "expanding mounts failed: expanding {what} {}: {error}",
-                quote(text)
-            )
+        expanded.map_err(|source| ExpandError::Mount {
+            field,
+            text: text.to_owned(),
+            source,
         })
     };
-    let expand_all = |what: &str, map: &BTreeMap<String, String>| {
+    let expand_all = |field: &'static str, map: &BTreeMap<String, String>| {
         let map = map
             .iter()
-            .map(|(key, value)| Ok::<_, String>((key.clone(), json!(expand(what, value)?))));
-        map.collect::<Result<Map<_, _>, String>>()
+            .map(|(key, value)| Ok((key.clone(), json!(expand(field, value)?))));
+        map.collect::<Result<Map<_, _>, ExpandError>>()
     };
     let source = expand("mount source", &mount.source)?;
     let target = expand("mount target", &mount.target)?;
@@ -300,28 +327,24 @@ fn expanded_mount(mount: &Mount, context: &Context) -> Result<Value, String> {
     Ok(Value::Object(json))
 }
 
-fn check_mount(kind: &str, source: &str, target: &str) -> Result<(), String> {
+fn check_mount(kind: &str, source: &str, target: &str) -> Result<(), ExpandError> {
     let is_windows = target
         .get(1..3)
         .is_some_and(|drive| drive == ":\\" || drive == ":/");
     if !target.starts_with('/') && !is_windows && kind != "npipe" {
-        return Err(format!(
-            "invalid mount target, must be an absolute path: {target}"
-        ));
+        return Err(ExpandError::RelativeTarget(target.to_owned()));
     }
     match kind {
-        "bind" if !source.starts_with('/') && !is_windows => Err(format!(
-            "invalid bind mount source, must be an absolute path: {source}"
-        )),
-        "volume" if source.starts_with('/') => Err(format!(
-            "invalid volume mount source, must not be an absolute path: {source}"
-        )),
-        "tmpfs" if !source.is_empty() => {
-            Err("invalid tmpfs source, source must be empty".to_owned())
+        "bind" if !source.starts_with('/') && !is_windows => {
+            Err(ExpandError::RelativeBindSource(source.to_owned()))
         }
-        "npipe" | "image" if source.is_empty() => {
-            Err(format!("invalid {kind} source, source must not be empty"))
+        "volume" if source.starts_with('/') => {
+            Err(ExpandError::AbsoluteVolumeSource(source.to_owned()))
         }
+        "tmpfs" if !source.is_empty() => Err(ExpandError::TmpfsWithSource),
+        "npipe" | "image" if source.is_empty() => Err(ExpandError::MissingSource {
+            kind: kind.to_owned(),
+        }),
         _ => Ok(()),
     }
 }

@@ -16,6 +16,43 @@ const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b' ');
 
+/// A failed function call. Types have their names in Go.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("wrong number of args for {function}: got {count}")]
+    ArgumentCount { function: String, count: usize },
+    #[error("wrong type for value; expected string; got {0}")]
+    NotAString(&'static str),
+    #[error("len of type {0}")]
+    NoLength(&'static str),
+    #[error("index out of range: {0}")]
+    IndexOutOfRange(i64),
+    #[error("cannot index with type {0}")]
+    KeyType(&'static str),
+    #[error("can't index item of type {0}")]
+    NotIndexable(&'static str),
+    #[error("can't slice item of type {0}")]
+    NotSliceable(&'static str),
+    #[error("cannot index slice/array with type {0}")]
+    BoundType(&'static str),
+    #[error("cannot 3-index slice a string")]
+    TooManyBounds,
+    #[error("index out of range, or within a character")]
+    InvalidRange,
+    #[error("incompatible types for comparison")]
+    IncompatibleTypes,
+    #[error("invalid type for comparison")]
+    NotComparable,
+    #[error("{function} expects one string argument")]
+    LookupArguments { function: String },
+    #[error("{function} is available only in secrets and configs")]
+    Unavailable { function: String },
+    #[error("{function} target {target} not found")]
+    NoSuchTarget { function: String, target: String },
+    #[error("{function} {target} is not valid UTF-8")]
+    NotUtf8 { function: String, target: String },
+}
+
 /// Returns true if [`call`] implements the function.
 pub(super) fn is_builtin(name: &str) -> bool {
     let known = [
@@ -26,7 +63,7 @@ pub(super) fn is_builtin(name: &str) -> bool {
 }
 
 /// Calls a function.
-pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
+pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, CallError> {
     let text = |text: String| Ok(Value::Text(text));
     match (name, arguments) {
         ("not", [value]) => Ok(Value::Bool(!value.is_true())),
@@ -51,7 +88,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         ("printf", [Value::Text(format), values @ ..]) => {
             text(super::printf::printf(format, values))
         }
-        ("printf", [other, ..]) => Err(wrong_type(other)),
+        ("printf", [other, ..]) => Err(CallError::NotAString(other.type_name())),
         ("eq", [first, others @ ..]) if !others.is_empty() => {
             let mut is_equal = false;
             for other in others {
@@ -73,38 +110,31 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
             let parts = parts.iter().map(text_of).collect::<Result<Vec<_>, _>>()?;
             text(parts.join(text_of(separator)?))
         }
-        _ => Err(format!(
-            "wrong number of args for {name}: got {}",
-            arguments.len()
-        )),
+        _ => Err(CallError::ArgumentCount {
+            function: name.to_owned(),
+            count: arguments.len(),
+        }),
     }
 }
 
-fn text_of(value: &Value) -> Result<&str, String> {
+fn text_of(value: &Value) -> Result<&str, CallError> {
     match value {
         Value::Text(text) => Ok(text),
-        other => Err(wrong_type(other)),
+        other => Err(CallError::NotAString(other.type_name())),
     }
 }
 
-fn wrong_type(value: &Value) -> String {
-    format!(
-        "wrong type for value; expected string; got {}",
-        value.type_name()
-    )
-}
-
-fn length(value: &Value) -> Result<Value, String> {
+fn length(value: &Value) -> Result<Value, CallError> {
     let length = match value {
         Value::Text(text) => text.len(),
         Value::Map(map) => map.len(),
-        other => return Err(format!("len of type {}", other.type_name())),
+        other => return Err(CallError::NoLength(other.type_name())),
     };
     Ok(Value::Int(i64::try_from(length).unwrap_or(i64::MAX)))
 }
 
 /// Returns a map entry (empty if missing) or a byte of a string.
-fn index(value: Value, key: &Value) -> Result<Value, String> {
+fn index(value: Value, key: &Value) -> Result<Value, CallError> {
     match (value, key) {
         (Value::Map(mut map), Value::Text(key)) => Ok(map
             .remove(key)
@@ -114,39 +144,34 @@ fn index(value: Value, key: &Value) -> Result<Value, String> {
                 .ok()
                 .and_then(|at| text.as_bytes().get(at));
             byte.map(|byte| Value::Int(i64::from(*byte)))
-                .ok_or_else(|| format!("index out of range: {at}"))
+                .ok_or(CallError::IndexOutOfRange(*at))
         }
-        (Value::Map(_) | Value::Text(_), key) => {
-            Err(format!("cannot index with type {}", key.type_name()))
-        }
-        (other, _) => Err(format!("can't index item of type {}", other.type_name())),
+        (Value::Map(_) | Value::Text(_), key) => Err(CallError::KeyType(key.type_name())),
+        (other, _) => Err(CallError::NotIndexable(other.type_name())),
     }
 }
 
 /// `slice "text" 1 3`
-fn slice(value: &Value, bounds: &[Value]) -> Result<Value, String> {
+fn slice(value: &Value, bounds: &[Value]) -> Result<Value, CallError> {
     let Value::Text(text) = value else {
-        return Err(format!("can't slice item of type {}", value.type_name()));
+        return Err(CallError::NotSliceable(value.type_name()));
     };
     let number = |end: &Value| match end {
-        Value::Int(at) => usize::try_from(*at).map_err(|_| format!("index out of range: {at}")),
-        other => Err(format!(
-            "cannot index slice/array with type {}",
-            other.type_name()
-        )),
+        Value::Int(at) => usize::try_from(*at).map_err(|_| CallError::IndexOutOfRange(*at)),
+        other => Err(CallError::BoundType(other.type_name())),
     };
     let range = match bounds {
         [] => 0..text.len(),
         [from] => number(from)?..text.len(),
         [from, to] => number(from)?..number(to)?,
-        _ => return Err("cannot 3-index slice a string".to_owned()),
+        _ => return Err(CallError::TooManyBounds),
     };
     text.get(range)
         .map(|part| Value::Text(part.to_owned()))
-        .ok_or_else(|| "index out of range, or within a character".to_owned())
+        .ok_or(CallError::InvalidRange)
 }
 
-fn equality(first: &Value, second: &Value) -> Result<bool, String> {
+fn equality(first: &Value, second: &Value) -> Result<bool, CallError> {
     match (first, second) {
         (Value::Nil, Value::Nil) => Ok(true),
         (Value::Nil, _) | (_, Value::Nil) => Ok(false),
@@ -155,7 +180,7 @@ fn equality(first: &Value, second: &Value) -> Result<bool, String> {
     }
 }
 
-fn compare(first: &Value, second: &Value) -> Result<Option<Ordering>, String> {
+fn compare(first: &Value, second: &Value) -> Result<Option<Ordering>, CallError> {
     match (first, second) {
         (Value::Int(first), Value::Int(second)) => Ok(Some(first.cmp(second))),
         (Value::Float(first), Value::Float(second)) => Ok(first.partial_cmp(second)),
@@ -163,8 +188,8 @@ fn compare(first: &Value, second: &Value) -> Result<Option<Ordering>, String> {
         (
             Value::Int(_) | Value::Float(_) | Value::Text(_),
             Value::Int(_) | Value::Float(_) | Value::Text(_),
-        ) => Err("incompatible types for comparison".to_owned()),
-        _ => Err("invalid type for comparison".to_owned()),
+        ) => Err(CallError::IncompatibleTypes),
+        _ => Err(CallError::NotComparable),
     }
 }
 

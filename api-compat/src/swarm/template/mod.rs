@@ -26,18 +26,34 @@ mod value;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use functions::CallError;
 use value::Value;
 
 /// A template parse or execution error, with Go's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("template: expansion:{0}")]
-pub struct TemplateError(String);
+#[error("template: expansion:{line}:{failure}")]
+pub struct TemplateError {
+    line: usize,
+    failure: Failure,
+}
+
+/// The part of a [`TemplateError`] that follows the line number. It may quote the template.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum Failure {
+    #[error(" {problem}")]
+    Parse { problem: String },
+    #[error("{column}: executing \"expansion\" at <{expression}>: {problem}")]
+    Execution {
+        column: usize,
+        expression: String,
+        problem: String,
+    },
+}
 
 impl TemplateError {
     /// Returns the error's location as `line N`, without any template content.
     pub fn place(&self) -> String {
-        let line = self.0.split(':').next().unwrap_or_default();
-        format!("line {line}")
+        format!("line {}", self.line)
     }
 }
 
@@ -147,8 +163,11 @@ impl Context {
 
     /// Expands a templated spec field.
     pub fn expand(&self, text: &str) -> Result<String, TemplateError> {
-        let mut none =
-            |name: &str, _: &str| Err(format!("{name} is available only in secrets and configs"));
+        let mut none = |name: &str, _: &str| {
+            Err(CallError::Unavailable {
+                function: name.to_owned(),
+            })
+        };
         self.run(text, &[], &mut none)
     }
 
@@ -166,10 +185,15 @@ impl Context {
                 _ => payloads.configs.get(name),
             };
             is_secret |= function == "secret";
-            let data = data.ok_or_else(|| format!("{function} target {name} not found"))?;
+            let data = data.ok_or_else(|| CallError::NoSuchTarget {
+                function: function.to_owned(),
+                target: name.to_owned(),
+            })?;
             let text = std::str::from_utf8(data);
-            text.map(str::to_owned)
-                .map_err(|_| format!("{function} {name} is not valid UTF-8"))
+            text.map(str::to_owned).map_err(|_| CallError::NotUtf8 {
+                function: function.to_owned(),
+                target: name.to_owned(),
+            })
         })?;
         Ok(Expanded { text, is_secret })
     }
@@ -190,14 +214,19 @@ impl Context {
         };
         let nodes = parse::parse(text, &is_function).map_err(|malformed| {
             let line = line_and_column(text, malformed.at).0;
-            TemplateError(format!("{line}: {}", malformed.problem))
+            let failure = Failure::Parse {
+                problem: malformed.problem,
+            };
+            TemplateError { line, failure }
         })?;
         run::run(&nodes, &self.root, &self.budget, lookup).map_err(|error| {
             let (line, column) = line_and_column(text, error.at);
-            TemplateError(format!(
-                "{line}:{column}: executing \"expansion\" at <{}>: {}",
-                error.expression, error.problem
-            ))
+            let failure = Failure::Execution {
+                column,
+                expression: error.expression,
+                problem: error.problem,
+            };
+            TemplateError { line, failure }
         })
     }
 }

@@ -157,7 +157,10 @@ fn segments(text: &str) -> Result<Vec<Segment>, ParseError> {
         if trims {
             action = &action[..length - 1];
         }
-        let read = tokens(action, from).map_err(|problem| ParseError { at: open, problem })?;
+        let read = tokens(action, from).map_err(|error| ParseError {
+            at: open,
+            problem: error.to_string(),
+        })?;
         segments.push(Segment::Action(open + 2, read));
         at = from + length + 2;
     }

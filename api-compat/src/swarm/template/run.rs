@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use super::functions;
+use super::functions::{self, CallError};
 use super::parse::{Node, Operand, Pipe, Term};
 use super::value::Value;
 use crate::go::strconv::quote;
@@ -29,7 +29,7 @@ pub(super) struct ExecError {
 }
 
 /// A callback for context-specific functions. It takes the function name and one argument.
-pub(super) type Lookup<'a> = &'a mut dyn FnMut(&str, &str) -> Result<String, String>;
+pub(super) type Lookup<'a> = &'a mut dyn FnMut(&str, &str) -> Result<String, CallError>;
 
 /// Executes a template. `lookup` handles functions that are not built in.
 pub(super) fn run(
@@ -263,7 +263,9 @@ impl Executor<'_> {
         let result = match (functions::is_builtin(name), values) {
             (true, values) => functions::call(name, values),
             (false, [Value::Text(argument)]) => (self.lookup)(name, argument).map(Value::Text),
-            (false, _) => Err(format!("{name} expects one string argument")),
+            (false, _) => Err(CallError::LookupArguments {
+                function: name.to_owned(),
+            }),
         };
         let at = command.first().map_or(0, |function| function.at);
         let value = result.map_err(|problem| ExecError {

@@ -42,8 +42,25 @@ pub(super) enum Kind {
     Space,
 }
 
+/// Text that is not a token.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LexError {
+    #[error("unexpected {0:?} in command")]
+    Unexpected(char),
+    #[error("bad number syntax: {}", crate::go::strconv::quote(.0))]
+    BadNumber(String),
+    #[error("invalid syntax")]
+    BadEscape,
+    #[error("unterminated quoted string")]
+    UnterminatedString,
+    #[error("unterminated raw quoted string")]
+    UnterminatedRawString,
+    #[error("unterminated character constant")]
+    UnterminatedCharacter,
+}
+
 /// Splits the inside of an action into tokens. `from` is its byte offset in the template.
-pub(super) fn tokens(inside: &str, from: usize) -> Result<Vec<Token>, String> {
+pub(super) fn tokens(inside: &str, from: usize) -> Result<Vec<Token>, LexError> {
     let mut tokens = Vec::new();
     let mut at = 0;
     while let Some(first) = inside[at..].chars().next() {
@@ -57,7 +74,7 @@ pub(super) fn tokens(inside: &str, from: usize) -> Result<Vec<Token>, String> {
     Ok(tokens)
 }
 
-fn next(rest: &str, first: char) -> Result<(Kind, usize), String> {
+fn next(rest: &str, first: char) -> Result<(Kind, usize), LexError> {
     let word = |from: usize| {
         let letters = rest[from..].find(|c: char| !(c.is_alphanumeric() || c == '_'));
         letters.map_or(rest.len(), |length| from + length)
@@ -76,7 +93,7 @@ fn next(rest: &str, first: char) -> Result<(Kind, usize), String> {
         '"' => quoted(rest)?,
         '`' => match rest[1..].find('`') {
             Some(length) => (Kind::Text(rest[1..=length].to_owned()), length + 2),
-            None => return Err("unterminated raw quoted string".to_owned()),
+            None => return Err(LexError::UnterminatedRawString),
         },
         '\'' => character(rest)?,
         '$' => (Kind::Variable(rest[..word(1)].to_owned()), word(1)),
@@ -87,11 +104,11 @@ fn next(rest: &str, first: char) -> Result<(Kind, usize), String> {
         },
         '+' | '-' | '0'..='9' => number(rest)?,
         c if c.is_alphabetic() || c == '_' => (Kind::Word(rest[..word(0)].to_owned()), word(0)),
-        other => return Err(format!("unexpected {other:?} in command")),
+        other => return Err(LexError::Unexpected(other)),
     })
 }
 
-fn number(rest: &str) -> Result<(Kind, usize), String> {
+fn number(rest: &str) -> Result<(Kind, usize), LexError> {
     let is_hex = rest.trim_start_matches(['+', '-']).starts_with("0x");
     let is_part = |(at, c): (usize, char)| {
         let after_exponent = !is_hex && rest[..at].ends_with(['e', 'E']);
@@ -118,39 +135,35 @@ fn number(rest: &str) -> Result<(Kind, usize), String> {
     match (integer, bare.parse::<f64>()) {
         (Some(number), _) => Ok((Kind::Int(sign * number), length)),
         (None, Ok(number)) if is_decimal => Ok((Kind::Float(number), length)),
-        _ => Err(format!(
-            "bad number syntax: {}",
-            crate::go::strconv::quote(text)
-        )),
+        _ => Err(LexError::BadNumber(text.to_owned())),
     }
 }
 
-fn quoted(rest: &str) -> Result<(Kind, usize), String> {
+fn quoted(rest: &str) -> Result<(Kind, usize), LexError> {
     let mut text = String::new();
     let mut chars = rest.char_indices().skip(1);
     while let Some((at, c)) = chars.next() {
         match c {
             '"' => return Ok((Kind::Text(text), at + 1)),
             '\n' => break,
-            '\\' => text.push(escaped(&mut chars, '"').ok_or("invalid syntax")?),
+            '\\' => text.push(escaped(&mut chars, '"').ok_or(LexError::BadEscape)?),
             other => text.push(other),
         }
     }
-    Err("unterminated quoted string".to_owned())
+    Err(LexError::UnterminatedString)
 }
 
-fn character(rest: &str) -> Result<(Kind, usize), String> {
-    let malformed = || "unterminated character constant".to_owned();
+fn character(rest: &str) -> Result<(Kind, usize), LexError> {
     let mut chars = rest.char_indices().skip(1);
     let c = match chars.next() {
         Some((_, '\\')) => escaped(&mut chars, '\''),
         Some((_, c)) => Some(c).filter(|c| !"'\n".contains(*c)),
         None => None,
     };
-    let c = c.ok_or_else(malformed)?;
+    let c = c.ok_or(LexError::UnterminatedCharacter)?;
     match chars.next() {
         Some((at, '\'')) => Ok((Kind::Int(i64::from(u32::from(c))), at + 1)),
-        _ => Err(malformed()),
+        _ => Err(LexError::UnterminatedCharacter),
     }
 }
 
