@@ -41,9 +41,9 @@ impl Format1Log {
         let formats = Self::FORMAT..=Self::FORMAT;
         let disk = DurableDisk::open_locked(directory, &formats)?;
         let stored = disk.read_all().map_err(|error| disk.open_error(error))?;
-        let stored = stored.map_err(|what| OpenError::Damaged {
+        let stored = stored.map_err(|damage| OpenError::Damaged {
             file: disk.name.clone(),
-            what,
+            what: damage.to_string(),
         })?;
         Ok(Self {
             disk,

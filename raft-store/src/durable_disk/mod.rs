@@ -500,9 +500,9 @@ impl<F: RandomAccessFile> DurableDisk<F> {
     }
 
     /// Reads the stored state. The inner error describes corruption.
-    fn read_all(&self) -> Result<Result<Stored, String>, redb::Error> {
+    fn read_all(&self) -> Result<Result<Stored, Damage>, redb::Error> {
         let Some(database) = &self.database else {
-            return Ok(Err("it is closed".to_owned()));
+            return Ok(Err(Damage::Closed));
         };
         let transaction = database.begin_read()?;
         let (index, term, size, checksum) = self.meta.snapshot;
@@ -513,12 +513,12 @@ impl<F: RandomAccessFile> DurableDisk<F> {
             for row in table.range((index, 0)..=(index, u64::MAX))? {
                 let (key, bytes) = row?;
                 if key.value().1 != data.len() as u64 {
-                    return Ok(Err(format!("the snapshot at entry {index} has a gap")));
+                    return Ok(Err(Damage::SnapshotGap(index)));
                 }
                 data.extend_from_slice(bytes.value());
             }
             if data.len() as u64 != size || crc32fast::hash(&data) != checksum {
-                return Ok(Err(format!("the snapshot at entry {index} is corrupt")));
+                return Ok(Err(Damage::CorruptSnapshot(index)));
             }
             let members = if self.meta.members.is_empty() {
                 Some(Members::single(self.meta.identity.member))
@@ -526,7 +526,7 @@ impl<F: RandomAccessFile> DurableDisk<F> {
                 Members::decode(self.meta.members.clone())
             };
             let Some(members) = members else {
-                return Ok(Err("its members cannot be decoded".to_owned()));
+                return Ok(Err(Damage::CorruptMembers));
             };
             snapshot = Some(Snapshot {
                 index,
@@ -540,24 +540,23 @@ impl<F: RandomAccessFile> DurableDisk<F> {
             let (key, bytes) = row?;
             let expected = index + 1 + entries.len() as u64;
             if key.value() != expected {
-                return Ok(Err(format!("entry {expected} is missing")));
+                return Ok(Err(Damage::MissingEntry(expected)));
             }
             let Some(entry) = decode_entry(expected, bytes.value()) else {
-                return Ok(Err(format!("entry {expected} is corrupt")));
+                return Ok(Err(Damage::CorruptEntry(expected)));
             };
             entries.push(entry);
         }
         let last = index + entries.len() as u64;
         if last != self.meta.last {
-            let missing = last + 1;
-            return Ok(Err(format!("entry {missing} is missing")));
+            return Ok(Err(Damage::MissingEntry(last + 1)));
         }
         let blobs = transaction.open_table(BLOBS)?.len()?;
         if blobs != self.meta.blobs {
-            return Ok(Err(format!(
-                "expected {} blobs, found {blobs}",
-                self.meta.blobs
-            )));
+            return Ok(Err(Damage::BlobCount {
+                expected: self.meta.blobs,
+                found: blobs,
+            }));
         }
         Ok(Ok(Stored {
             identity: Some(self.meta.identity),
@@ -740,6 +739,25 @@ fn io_error(error: impl Into<redb::Error>) -> io::Error {
     }
 }
 
+/// Why a readable database does not contain a valid state.
+#[derive(Debug, thiserror::Error)]
+enum Damage {
+    #[error("it is closed")]
+    Closed,
+    #[error("the snapshot at entry {0} has a gap")]
+    SnapshotGap(u64),
+    #[error("the snapshot at entry {0} is corrupt")]
+    CorruptSnapshot(u64),
+    #[error("its members cannot be decoded")]
+    CorruptMembers,
+    #[error("entry {0} is missing")]
+    MissingEntry(u64),
+    #[error("entry {0} is corrupt")]
+    CorruptEntry(u64),
+    #[error("expected {expected} blobs, found {found}")]
+    BlobCount { expected: u64, found: u64 },
+}
+
 impl<F: RandomAccessFile> Disk for DurableDisk<F> {
     fn load(&mut self) -> io::Result<Stored> {
         let damaged = |what| {
@@ -753,7 +771,7 @@ impl<F: RandomAccessFile> Disk for DurableDisk<F> {
                 self.file.stop_buffering()?;
                 Ok(stored)
             }
-            Ok(Err(what)) => Err(damaged(what)),
+            Ok(Err(damage)) => Err(damaged(damage.to_string())),
             Err(error) => Err(io::Error::other(self.open_error(error))),
         }
     }
