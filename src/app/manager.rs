@@ -10,7 +10,7 @@ use flotilla_ingress::Scope;
 use flotilla_model::Endpoint;
 use flotilla_model::admin_api::Build;
 use flotilla_model::encryption::Seal;
-use flotilla_model::policy_settings::set_policy;
+use flotilla_model::policy_settings::{SettingError, set_policy};
 use flotilla_monitor::{Alerter, Graphs, HttpSender};
 use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
@@ -57,8 +57,11 @@ pub(crate) enum Error {
     #[error(transparent)]
     Tls(#[from] ServerError),
     /// A setting cannot be applied.
-    #[error("{0}")]
-    Setting(String),
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    /// A file that the settings name is unusable.
+    #[error(transparent)]
+    Config(#[from] crate::config::Error),
     /// The store has failed, so nothing can be committed any more.
     #[error("the store has failed: {0}")]
     Store(String),
@@ -101,9 +104,7 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         store: data.store.clone(),
         seal: Arc::clone(&data.seal),
     }));
-    let mut switch_images = config
-        .read_switch_images()
-        .map_err(|error| Error::Setting(error.to_string()))?;
+    let mut switch_images = config.read_switch_images()?;
     switch_images.extend(crate::switch_image::built_in_switch_images());
     let settings = view::Settings {
         cluster: data.cluster,
@@ -262,7 +263,7 @@ async fn apply_config(config: &Config, manager: &Arc<Manager>) -> Result<(), Err
     let before = manager.cluster().policy().clone();
     let mut policy = before.clone();
     for (key, text) in &config.policy {
-        set_policy(&mut policy, key, text).map_err(Error::Setting)?;
+        set_policy(&mut policy, key, text)?;
     }
     if manager.core.is_alone() {
         manager.core.raise_feature_level().await;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::Error;
 use super::settings::Sources;
+use super::{Error, Problem};
 
 /// The dashboard's TLS listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) fn resolve(sources: &Sources) -> Result<Option<Dashboard>, Error> {
     }))
 }
 
-fn address(text: &str) -> Result<SocketAddr, String> {
+fn address(text: &str) -> Result<SocketAddr, Problem> {
     text.parse()
-        .map_err(|_| format!("{text} must be an IP address and a port, as in 0.0.0.0:8443"))
+        .map_err(|_| Problem::DashboardAddress(text.to_owned()))
 }

@@ -9,7 +9,7 @@ use flotilla_cli::Base;
 use flotilla_model::{Endpoint, NodeName};
 use flotilla_transport::check_tls_files;
 
-use super::{Error, Listen, Origin, Sources};
+use super::{Error, Listen, Origin, Problem, Sources};
 
 /// An engine that joins the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(super) fn engines(sources: &Sources, listen: &[Listen]) -> Result<Vec<Engine
     Ok(engines)
 }
 
-fn setting(origin: &Origin, problem: String) -> Error {
+fn setting(origin: &Origin, problem: Problem) -> Error {
     Error::Setting {
         origin: origin.clone(),
         problem,
@@ -71,26 +71,16 @@ fn setting(origin: &Origin, problem: String) -> Error {
 }
 
 /// Parses `[NAME=]ADDRESS`. An equals sign after the scheme belongs to the address.
-fn engine(text: &str, base: Base<'_>) -> Result<Engine, String> {
+fn engine(text: &str, base: Base<'_>) -> Result<Engine, Problem> {
     let scheme = text.find("://").unwrap_or(text.len());
     let (name, endpoint) = match text.get(..scheme).and_then(|before| before.split_once('=')) {
         Some((name, _)) => {
             let rest = text.get(name.len() + 1..).unwrap_or_default();
-            (
-                Some(
-                    name.trim()
-                        .parse::<NodeName>()
-                        .map_err(|error| error.to_string())?,
-                ),
-                rest,
-            )
+            (Some(name.trim().parse::<NodeName>()?), rest)
         }
         None => (None, text),
     };
-    let endpoint = base
-        .address(endpoint.trim())?
-        .parse::<Endpoint>()
-        .map_err(|error| error.to_string())?;
+    let endpoint = base.address(endpoint.trim())?.parse::<Endpoint>()?;
     Ok(Engine {
         name,
         endpoint,
@@ -99,16 +89,16 @@ fn engine(text: &str, base: Base<'_>) -> Result<Engine, String> {
     })
 }
 
-fn check_engine(engine: &Engine, before: &[Engine], listen: &[Listen]) -> Result<(), String> {
+fn check_engine(engine: &Engine, before: &[Engine], listen: &[Listen]) -> Result<(), Problem> {
     let Engine { name, endpoint, .. } = engine;
     let shown = endpoint.shown();
     if before.iter().any(|other| other.endpoint.shown() == shown) {
-        return Err(format!("{shown} is given twice"));
+        return Err(Problem::DuplicateEngine(shown));
     }
     if let Some(name) = name
         && before.iter().any(|other| other.name.as_ref() == Some(name))
     {
-        return Err(format!("two engines are called {name}"));
+        return Err(Problem::DuplicateEngineName(name.clone()));
     }
     let itself = match endpoint {
         Endpoint::Unix(path) => listen.contains(&Listen::Unix(path.clone())),
@@ -126,60 +116,58 @@ fn check_engine(engine: &Engine, before: &[Engine], listen: &[Listen]) -> Result
         }),
     };
     if itself {
-        return Err(format!(
-            "{shown} is also a listen address of this manager: change one of them"
-        ));
+        return Err(Problem::EngineIsManager(shown));
     }
     Ok(())
 }
 
-fn apply_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
+fn apply_address(text: &str, engines: &mut [Engine]) -> Result<(), Problem> {
     let (name, address) = match text.split_once('=') {
         Some((name, address)) => (Some(name.trim()), address.trim()),
         None => (None, text),
     };
     let address: IpAddr = address
         .parse()
-        .map_err(|_| format!("`{address}` is not an IP address, as in host1=10.0.0.5"))?;
+        .map_err(|_| Problem::EngineAddress(address.to_owned()))?;
     if address.is_unspecified() {
-        return Err(format!("{address} is not reachable by clients"));
+        return Err(Problem::UnspecifiedAddress(address));
     }
     let engine = match (name, &mut *engines) {
         (None, [only]) => only,
-        (None, _) => {
-            return Err(format!("{text} needs an engine name: use NAME={text}"));
-        }
+        (None, _) => return Err(Problem::AddressWithoutEngine(text.to_owned())),
         (Some(name), engines) => engines
             .iter_mut()
             .find(|engine| engine.has_name(name))
-            .ok_or_else(|| unknown_engine(name))?,
+            .ok_or_else(|| Problem::UnknownEngine(name.to_owned()))?,
     };
     if engine.address.is_some() {
-        return Err(format!("{} has two addresses", engine.endpoint.shown()));
+        return Err(Problem::TwoAddresses(engine.endpoint.shown()));
     }
     engine.address = Some(address.to_string());
     Ok(())
 }
 
 /// Applies `[NAME=]DIR` and `NAME=none`. Precedence: the endpoint's `?tls=`, then `NAME=DIR`, then `DIR`.
-fn apply_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<(), String> {
+fn apply_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<(), Problem> {
     let given = texts
         .iter()
         .map(|text| tls(text, base))
         .collect::<Result<Vec<_>, _>>()?;
     for (at, tls) in given.iter().enumerate() {
         if given[..at].iter().any(|before| before.name == tls.name) {
-            return Err(match &tls.name {
-                Some(name) => format!("{name} is given twice"),
-                None => "more than one default directory is given".to_owned(),
+            return Err(match tls.name {
+                Some(name) => Problem::DuplicateEngine(name.to_owned()),
+                None => Problem::DuplicateDefaultTls,
             });
         }
         let Some(name) = tls.name else { continue };
         let engine = engines.iter().find(|engine| engine.has_name(name));
-        let engine = engine.ok_or_else(|| unknown_engine(name))?;
+        let engine = engine.ok_or_else(|| Problem::UnknownEngine(name.to_owned()))?;
         if !matches!(engine.endpoint, Endpoint::Tcp { .. }) {
-            let place = engine.endpoint.shown();
-            return Err(format!("{name} is {place}: TLS is for tcp:// only"));
+            return Err(Problem::TlsWithoutTcp {
+                name: name.to_owned(),
+                endpoint: engine.endpoint.shown(),
+            });
         }
     }
     for engine in engines {
@@ -203,7 +191,7 @@ struct Tls<'a> {
     dir: Option<PathBuf>,
 }
 
-fn tls<'a>(text: &'a str, base: Base<'_>) -> Result<Tls<'a>, String> {
+fn tls<'a>(text: &'a str, base: Base<'_>) -> Result<Tls<'a>, Problem> {
     let (name, dir) = match text.split_once('=') {
         // An equals sign in a path belongs to the path.
         Some((name, dir)) if !name.contains('/') => (Some(name.trim()), dir.trim()),
@@ -211,16 +199,10 @@ fn tls<'a>(text: &'a str, base: Base<'_>) -> Result<Tls<'a>, String> {
     };
     let dir = match (name, dir.eq_ignore_ascii_case("none")) {
         (Some(_), true) => None,
-        (None, true) => {
-            return Err("`none` needs the name of an engine, as in host1=none".to_owned());
-        }
+        (None, true) => return Err(Problem::NoneWithoutEngine),
         (_, false) => Some(base.path(dir)?),
     };
     Ok(Tls { name, dir })
-}
-
-fn unknown_engine(name: &str) -> String {
-    format!("no engine is named {name}: use --engine {name}=ADDRESS")
 }
 
 /// Checks the TLS files of each engine that needs them.

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use flotilla_cli::{Environment, default_socket};
 use flotilla_transport::certificates::is_name;
 
-use super::Error;
 use super::settings::Sources;
 use super::values::yes_or_no;
+use super::{Error, Problem};
 
 /// Docker's conventional TLS port.
 pub(crate) const TLS_PORT: u16 = 2376;
@@ -44,11 +44,11 @@ pub(super) fn listeners(
     let is_insecure = sources.one("insecure", |from| &from.insecure, yes_or_no)?;
     let mut listeners = Vec::new();
     for text in texts {
-        let address = sources.base(&origin).address(text);
-        let problem = match address.and_then(|it| listener(&it, is_insecure.unwrap_or_default())) {
-            Ok(listener) if listeners.contains(&listener) => {
-                format!("{listener} is given twice")
-            }
+        let address = sources.base(&origin).address(text).map_err(Problem::Path);
+        let parsed =
+            address.and_then(|address| listener(&address, is_insecure.unwrap_or_default()));
+        let problem = match parsed {
+            Ok(listener) if listeners.contains(&listener) => Problem::DuplicateListener(listener),
             Ok(listener) => {
                 listeners.push(listener);
                 continue;
@@ -65,7 +65,7 @@ pub(super) fn listeners(
         )?));
         // A joining manager must be reachable by its peers.
         if sources
-            .one("join", |from| &from.join, |_| Ok(()))?
+            .one("join", |from| &from.join, |_| Ok::<_, Problem>(()))?
             .is_some()
         {
             listeners.push(Listen::Tls((Ipv4Addr::UNSPECIFIED, TLS_PORT).into()));
@@ -81,32 +81,28 @@ pub(super) fn tls_names(sources: &Sources) -> Result<Vec<String>, Error> {
         None => Ok(names.iter().copied().map(str::to_owned).collect()),
         Some(wrong) => Err(Error::Setting {
             origin,
-            problem: format!(
-                "`{wrong}` must be a host name or an IP address, without a port, as in docker.example.com"
-            ),
+            problem: Problem::TlsName((*wrong).to_owned()),
         }),
     }
 }
 
-fn listener(text: &str, is_insecure: bool) -> Result<Listen, String> {
+fn listener(text: &str, is_insecure: bool) -> Result<Listen, Problem> {
     if let Some(path) = text.strip_prefix("unix://") {
         if path.starts_with('/') && !path.ends_with('/') {
             return Ok(Listen::Unix(path.into()));
         }
-        return Err(format!(
-            "{text} is not a valid socket path: it must be absolute, as in unix:///run/flotilla.sock, or begin with ./"
-        ));
+        return Err(Problem::ListenPath(text.to_owned()));
     }
     let Some(address) = text.strip_prefix("tcp://") else {
-        return Err(format!("{text} must begin with unix:// or tcp://"));
+        return Err(Problem::ListenScheme(text.to_owned()));
     };
     let address = match address.strip_prefix("localhost:") {
         Some(port) => format!("{}:{port}", Ipv4Addr::LOCALHOST),
         None => address.to_owned(),
     };
-    let address: SocketAddr = address.parse().map_err(|_| {
-        format!("{text} must be an IP address and a port, as in tcp://127.0.0.1:2375")
-    })?;
+    let address: SocketAddr = address
+        .parse()
+        .map_err(|_| Problem::ListenAddress(text.to_owned()))?;
     Ok(if is_insecure || address.ip().is_loopback() {
         Listen::Tcp(address)
     } else {

@@ -12,6 +12,7 @@ mod lenient_input_tests;
 mod listen;
 mod load;
 mod policy;
+mod problem;
 mod settings;
 mod switch_images;
 #[cfg(test)]
@@ -40,6 +41,7 @@ use flotilla_model::parse::{read_duration, read_size};
 
 pub use listen::Listen;
 pub(crate) use listen::TLS_PORT;
+pub use problem::Problem;
 pub use settings::{Origin, Settings};
 
 use settings::Sources;
@@ -140,7 +142,7 @@ pub enum Error {
         /// The setting's source.
         origin: Origin,
         /// The problem and the expected form.
-        problem: String,
+        problem: Problem,
     },
     /// The file cannot be read.
     #[error("cannot read the settings in {}: {source}", path.display())]

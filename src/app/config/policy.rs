@@ -54,10 +54,8 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
 pub(super) fn resolve(sources: &Sources) -> Result<BTreeMap<String, String>, Error> {
     let mut given = BTreeMap::new();
     for (key, get) in KEYS {
-        let check = |text: &str| {
-            set_policy(&mut Policy::default(), key, text)?;
-            Ok(text.to_owned())
-        };
+        let check =
+            |text: &str| set_policy(&mut Policy::default(), key, text).map(|()| text.to_owned());
         if let Some(text) = sources.one(key, get, check)? {
             given.insert(key.to_owned(), text);
         }

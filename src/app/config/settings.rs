@@ -10,7 +10,7 @@ use api_compat::extensions::values as lenient;
 use flotilla_cli::Base;
 use serde::Deserialize;
 
-use super::Error;
+use super::{Error, Problem};
 
 /// Unparsed settings from flags, the environment or the file. Field comments are the text of `flotilla serve --help`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, clap::Args, Deserialize)]
@@ -579,11 +579,11 @@ impl Sources {
         .chain(file.map(|(settings, path)| (settings, Origin::Key(key, path.clone()))))
     }
 
-    pub(super) fn one<T>(
+    pub(super) fn one<T, E: Into<Problem>>(
         &self,
         key: &'static str,
         get: impl Fn(&Settings) -> &Option<String>,
-        parse: impl FnOnce(&str) -> Result<T, String>,
+        parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<Option<T>, Error> {
         self.first(key, get, |text, _| parse(text))
     }
@@ -606,11 +606,11 @@ impl Sources {
         }
     }
 
-    fn first<T>(
+    fn first<T, E: Into<Problem>>(
         &self,
         key: &'static str,
         get: impl Fn(&Settings) -> &Option<String>,
-        parse: impl FnOnce(&str, &Origin) -> Result<T, String>,
+        parse: impl FnOnce(&str, &Origin) -> Result<T, E>,
     ) -> Result<Option<T>, Error> {
         let mut sources = self.in_order(key);
         let found = sources.find_map(|(from, origin)| Some((get(from).as_ref()?, origin)));
@@ -618,9 +618,10 @@ impl Sources {
             return Ok(None);
         };
         let value = parse(lenient::trim(text), &origin);
-        value
-            .map(Some)
-            .map_err(|problem| Error::Setting { origin, problem })
+        value.map(Some).map_err(|error| Error::Setting {
+            origin,
+            problem: error.into(),
+        })
     }
 
     /// Returns the list from the first source that has one. Lists are not merged.

@@ -7,14 +7,17 @@ use std::path::PathBuf;
 use flotilla_planner::overlay::SwitchImage;
 
 use super::settings::Sources;
-use super::{Config, Error};
+use super::{Config, Error, Problem};
 
 /// Returns the absolute paths of the binaries.
 pub(super) fn paths(sources: &Sources) -> Result<Vec<PathBuf>, Error> {
     let (paths, origin) = sources.many("switch-image", |from| &from.switch_image);
     let paths = paths.iter().map(|path| sources.base(&origin).path(path));
     let paths = paths.collect::<Result<_, _>>();
-    paths.map_err(|problem| Error::Setting { origin, problem })
+    paths.map_err(|error| Error::Setting {
+        origin,
+        problem: Problem::Path(error),
+    })
 }
 
 impl Config {

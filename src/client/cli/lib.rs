@@ -70,4 +70,4 @@ pub use user::User;
 pub use volume::Volume;
 
 pub use environment::{Environment, default_socket, directory};
-pub use paths::Base;
+pub use paths::{Base, PathError};

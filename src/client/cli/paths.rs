@@ -3,7 +3,27 @@
 //! A relative path in a flag or variable starts at the working directory, and one in the settings file starts at the
 //! file's directory. `~` is expanded, because shells do not do that in `--data=~/x` or in a file.
 
+use std::io;
 use std::path::{Path, PathBuf};
+
+/// A path that cannot be made absolute.
+#[derive(Debug, thiserror::Error)]
+pub enum PathError {
+    /// The path is empty.
+    #[error("the path is empty")]
+    Empty,
+    /// The path begins with `~`, and the home directory is unknown.
+    #[error("cannot expand {0}: HOME is not set")]
+    NoHome(String),
+    /// The working directory is unknown.
+    #[error("cannot resolve {path}: {source}")]
+    Unresolved {
+        /// The path as it was given.
+        path: String,
+        /// The reason.
+        source: io::Error,
+    },
+}
 
 /// The directories against which relative paths are resolved.
 #[derive(Debug, Clone, Copy)]
@@ -27,22 +47,25 @@ impl<'a> Base<'a> {
     }
 
     /// Resolves a path to an absolute one.
-    pub fn path(self, text: &str) -> Result<PathBuf, String> {
+    pub fn path(self, text: &str) -> Result<PathBuf, PathError> {
         let given = Path::new(text);
         let joined = match (given.strip_prefix("~"), self.home) {
-            _ if text.is_empty() => return Err("the path is empty".to_owned()),
+            _ if text.is_empty() => return Err(PathError::Empty),
             _ if given.is_absolute() => return Ok(given.to_owned()),
             (Ok(rest), Some(home)) => home.join(rest),
-            (Ok(_), None) => return Err(format!("cannot expand {text}: HOME is not set")),
+            (Ok(_), None) => return Err(PathError::NoHome(text.to_owned())),
             (Err(_), _) => self.directory.join(given),
         };
-        std::path::absolute(joined).map_err(|error| format!("cannot resolve {text}: {error}"))
+        std::path::absolute(joined).map_err(|source| PathError::Unresolved {
+            path: text.to_owned(),
+            source,
+        })
     }
 
     /// Lowercases an address's scheme and resolves the paths in `unix://./x.sock` and `tcp://h:1?tls=certs`.
     ///
     /// `unix://run/x.sock` is left to be rejected later, because it most likely lacks its third slash.
-    pub fn address(self, text: &str) -> Result<String, String> {
+    pub fn address(self, text: &str) -> Result<String, PathError> {
         let Some((scheme, rest)) = text.split_once("://") else {
             return Ok(text.to_owned());
         };

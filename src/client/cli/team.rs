@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{self, TEAMS, TeamRequest};
-use flotilla_model::parse::{read_cpus, read_size};
+use flotilla_model::parse::{ParseError, read_cpus, read_size};
 use flotilla_model::resources::Kind;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -152,7 +152,7 @@ impl Options {
     }
 }
 
-fn quota_size(text: &str) -> Result<u64, String> {
+fn quota_size(text: &str) -> Result<u64, ParseError> {
     match text.trim() {
         "0" => Ok(0),
         size => read_size(size).map(|bytes| bytes as u64),

@@ -7,6 +7,7 @@ use api_compat::extensions::values as lenient;
 use serde::{Deserialize, Serialize};
 
 use crate::parse::{keyword, read_duration, read_size};
+use crate::policy_settings::SettingError;
 
 /// The default percentage at which images are collected.
 pub const IMAGE_GC_PERCENT: u8 = 85;
@@ -16,7 +17,7 @@ const LOG_MAX_BYTES: u64 = 10 << 20;
 const MINUTE: Duration = Duration::from_mins(1);
 const DAY: Duration = Duration::from_hours(24);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
-const URL_MAX_BYTES: usize = 2048;
+pub(crate) const URL_MAX_BYTES: usize = 2048;
 const OFF: &str = "off";
 
 /// The settings. `None` switches one off.
@@ -77,8 +78,7 @@ impl Webhook {
         }
     }
 
-    /// The error does not repeat the text, which may be secret.
-    fn read(text: &str) -> Result<Self, String> {
+    fn read(text: &str) -> Result<Self, SettingError> {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let webhook = Self(format!("{}://{rest}", scheme.to_ascii_lowercase()));
         let (scheme, _, host, path) = webhook.parts();
@@ -92,9 +92,7 @@ impl Webhook {
             && matches!(scheme, "http" | "https")
             && !host.is_empty()
             && path != "/(hidden)";
-        is_valid.then_some(webhook).ok_or_else(|| {
-            format!("use off, or an http:// or https:// URL of at most {URL_MAX_BYTES} bytes, with any password percent-encoded")
-        })
+        is_valid.then_some(webhook).ok_or(SettingError::Webhook)
     }
 }
 
@@ -145,7 +143,7 @@ impl MonitoringSettings {
     }
 
     /// Changes a setting. Returns false if the key is not one of these.
-    pub(crate) fn set(&mut self, key: &str, text: &str) -> Result<bool, String> {
+    pub(crate) fn set(&mut self, key: &str, text: &str) -> Result<bool, SettingError> {
         let between = |min, max| move |text: &str| duration(text, Duration::from_secs(min), max);
         match key {
             "disk-check-interval" => {
@@ -202,8 +200,8 @@ fn is_off(text: &str) -> bool {
 fn optional<T>(
     text: &str,
     default: T,
-    read: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<Option<T>, String> {
+    read: impl FnOnce(&str) -> Result<T, SettingError>,
+) -> Result<Option<T>, SettingError> {
     // `1` is a number here.
     if lenient::boolean(text) == Some(true) && text != "1" {
         return Ok(Some(default));
@@ -211,28 +209,31 @@ fn optional<T>(
     (!is_off(text)).then(|| read(text)).transpose()
 }
 
-fn duration(text: &str, min: Duration, max: Duration) -> Result<Duration, String> {
-    let read = Some(read_duration(text)?).filter(|it| (min..=max).contains(it));
-    let [min, max] = [min, max].map(humantime::format_duration);
-    read.ok_or_else(|| format!("`{text}` must be off, or from {min} to {max}"))
+fn duration(text: &str, min: Duration, max: Duration) -> Result<Duration, SettingError> {
+    let read = Some(read_duration(text)?).filter(|read| (min..=max).contains(read));
+    read.ok_or_else(|| SettingError::Interval {
+        text: text.to_owned(),
+        min,
+        max,
+    })
 }
 
-fn percent(text: &str) -> Result<u8, String> {
+fn percent(text: &str) -> Result<u8, SettingError> {
     let number = lenient::parse(text.strip_suffix('%').unwrap_or(text));
-    let number = number.filter(|it| (10..=100).contains(it));
-    number.ok_or_else(|| format!("`{text}` must be off, or a percentage from 10 to 100"))
+    let number = number.filter(|number| (10..=100).contains(number));
+    number.ok_or_else(|| SettingError::Percentage(text.to_owned()))
 }
 
-fn log_size(text: &str) -> Result<u64, String> {
-    let bytes = Some(read_size(text)? as u64).filter(|it| (1 << 10..=1 << 40).contains(it));
-    bytes.ok_or_else(|| format!("`{text}` must be off, or a size from 1KiB to 1TiB"))
+fn log_size(text: &str) -> Result<u64, SettingError> {
+    let bytes = Some(read_size(text)? as u64).filter(|bytes| (1 << 10..=1 << 40).contains(bytes));
+    bytes.ok_or_else(|| SettingError::LogSize(text.to_owned()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn set(key: &str, text: &str) -> Result<MonitoringSettings, String> {
+    fn set(key: &str, text: &str) -> Result<MonitoringSettings, SettingError> {
         let mut settings = MonitoringSettings::default();
         assert!(settings.set(key, text)?);
         Ok(settings)

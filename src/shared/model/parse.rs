@@ -4,20 +4,50 @@ use std::time::Duration;
 
 use api_compat::extensions::values as lenient;
 
+/// Text that does not have the expected form.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// It is not one of the keywords.
+    #[error("`{text}` must be {}", alternatives(.keywords))]
+    Keyword {
+        /// The text.
+        text: String,
+        /// The valid keywords.
+        keywords: Vec<&'static str>,
+    },
+    /// It is not a number of CPUs.
+    #[error("`{0}` is not a number of CPUs such as 2 or 0.5")]
+    Cpus(String),
+    /// It is not a duration.
+    #[error("`{0}` is not a duration such as 10, 500ms or 1m 30s")]
+    Duration(String),
+    /// It is not a size.
+    #[error("`{0}` is not a size such as 16MiB, 1.5g or 4096")]
+    Size(String),
+}
+
 /// Parses one of several keywords. The error lists them.
-pub fn keyword<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
-    lenient::keyword(text, choices).ok_or_else(|| {
-        let mut words: Vec<_> = choices
-            .iter()
-            .map(|(word, _)| format!("`{word}`"))
-            .collect();
-        let last = words.pop().unwrap_or_default();
-        format!("`{text}` must be {} or {last}", words.join(", "))
+pub fn keyword<T: Copy>(text: &str, choices: &[(&'static str, T)]) -> Result<T, ParseError> {
+    lenient::keyword(text, choices).ok_or_else(|| ParseError::Keyword {
+        text: text.to_owned(),
+        keywords: choices.iter().map(|(word, _)| *word).collect(),
     })
 }
 
+/// Lists keywords in a sentence.
+fn alternatives(keywords: &[&str]) -> String {
+    let mut words: Vec<_> = keywords.iter().map(|word| format!("`{word}`")).collect();
+    let last = words.pop().unwrap_or_default();
+    format!("{} or {last}", words.join(", "))
+}
+
 /// Like [`keyword`], for a setting that can be switched off. Any spelling of a boolean stands for `off` or `on`.
-pub fn switch<T: Copy>(text: &str, choices: &[(&str, T)], off: T, on: T) -> Result<T, String> {
+pub fn switch<T: Copy>(
+    text: &str,
+    choices: &[(&'static str, T)],
+    off: T,
+    on: T,
+) -> Result<T, ParseError> {
     match lenient::boolean(text) {
         Some(true) => Ok(on),
         Some(false) => Ok(off),
@@ -26,8 +56,8 @@ pub fn switch<T: Copy>(text: &str, choices: &[(&str, T)], off: T, on: T) -> Resu
 }
 
 /// Parses a number of CPUs such as `0.5` into billionths.
-pub fn read_cpus(text: &str) -> Result<u64, String> {
-    decimal(text, 9).ok_or_else(|| format!("`{text}` is not a number of CPUs such as 2 or 0.5"))
+pub fn read_cpus(text: &str) -> Result<u64, ParseError> {
+    decimal(text, 9).ok_or_else(|| ParseError::Cpus(text.to_owned()))
 }
 
 /// Parses a decimal number in units of its last allowed decimal place.
@@ -41,21 +71,21 @@ pub fn decimal(text: &str, places: usize) -> Option<u64> {
 }
 
 /// Parses `10` (seconds), `1500ms`, `1 min` or `1m 30s`.
-pub fn read_duration(text: &str) -> Result<Duration, String> {
+pub fn read_duration(text: &str) -> Result<Duration, ParseError> {
     // humantime comes first: it knows months and years, and `6M` must keep meaning six months.
     humantime::parse_duration(lenient::trim(text))
         .ok()
         .or_else(|| lenient::parse(text).map(Duration::from_secs))
         .or_else(|| lenient::duration(text))
-        .ok_or_else(|| format!("`{text}` is not a duration such as 10, 500ms or 1m 30s"))
+        .ok_or_else(|| ParseError::Duration(text.to_owned()))
 }
 
 /// Parses a size in bytes: `16MiB`, `1.5g`, `4096`. Units are powers of 1024.
 ///
 /// Source: docker/go-units `RAMInBytes`, which the docker CLI uses for `--memory`. Stricter: an empty text is not a
 /// size.
-pub fn read_size(text: &str) -> Result<usize, String> {
-    let invalid = || format!("`{text}` is not a size such as 16MiB, 1.5g or 4096");
+pub fn read_size(text: &str) -> Result<usize, ParseError> {
+    let invalid = || ParseError::Size(text.to_owned());
     let text = lenient::trim(text);
     let digits = text.trim_end_matches(|c: char| !(c.is_ascii_digit() || c == '.'));
     let unit = text[digits.len()..].trim().to_ascii_lowercase();

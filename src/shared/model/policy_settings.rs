@@ -5,20 +5,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_compat::extensions::constraint::Constraint;
+use api_compat::extensions::constraint::{BadConstraint, Constraint};
 use api_compat::extensions::values as lenient;
 use flotilla_protocol::Subnet;
 use flotilla_protocol::ingress::RELAY_PORT;
 use flotilla_protocol::subnet::BadSubnet;
 
-use crate::parse::{decimal, keyword, read_cpus, read_duration, read_size, switch};
+use crate::monitoring_settings::URL_MAX_BYTES;
+use crate::parse::{ParseError, decimal, keyword, read_cpus, read_duration, read_size, switch};
 use crate::{
     HostOptions, InvalidStrategy, MissingBind, NetworkDriver, OnNodeLoss, Policy, RandomPorts,
-    Rebalance, SMALLEST_SUBNET, Strategy, SurviveNodeLoss,
+    Rebalance, SMALLEST_SUBNET, SurviveNodeLoss,
 };
 
 /// The word for a limit that is not set.
 const NONE: &str = "none";
+/// The maximum length of the setting `node-ingress`.
+const NODE_INGRESS_MAX_BYTES: usize = 4096;
+/// The valid values of that setting, for error messages.
+const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
 pub const KEYS: [&str; 34] = [
@@ -58,12 +63,86 @@ pub const KEYS: [&str; 34] = [
     "alert-heartbeat",
 ];
 
-/// Changes one setting. The error describes the valid values.
-pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), String> {
+/// An unknown setting or an invalid value. The message describes the valid ones.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SettingError {
+    /// No setting has this name.
+    #[error("`{0}` is not a cluster setting: use one of {all}", all = KEYS.join(", "))]
+    UnknownKey(String),
+    /// A keyword, CPU count, duration or size is malformed.
+    #[error(transparent)]
+    Parse(#[from] ParseError),
+    /// The scheduling strategy is unknown.
+    #[error(transparent)]
+    Strategy(#[from] InvalidStrategy),
+    /// The number of slots is not positive.
+    #[error("`{0}` must be a number of containers, 1 or more")]
+    Slots(String),
+    /// The overcommit share is malformed or too large.
+    #[error("`{0}` must be a share from 0 to 100, as in 0.05 for 5 % more")]
+    Overcommit(String),
+    /// The range of random ports is malformed or empty.
+    #[error("`{0}` is not a port range such as 10000-29999")]
+    PortRange(String),
+    /// The node timeout is shorter than two probes.
+    #[error("{0} is too short: nodes are probed once a second; use 2s or more")]
+    NodeTimeout(String),
+    /// The overlay pool is not a subnet.
+    #[error(transparent)]
+    Subnet(#[from] BadSubnet),
+    /// The overlay pool is too large or too small.
+    #[error("`{0}` must be a subnet from /8 to /{SMALLEST_SUBNET}, such as 10.128.0.0/9")]
+    PoolSize(String),
+    /// The limit for uploaded files is out of range.
+    #[error("`{0}` must be a number of files from 1 to 1000000")]
+    FileCount(String),
+    /// The list of constraints for ingress nodes is empty or too long.
+    #[error("{NODE_INGRESS_USAGE}, of at most {NODE_INGRESS_MAX_BYTES} bytes")]
+    IngressLength,
+    /// A constraint for ingress nodes is malformed.
+    #[error("{0}: {NODE_INGRESS_USAGE}")]
+    IngressConstraint(#[source] BadConstraint),
+    /// A constraint for ingress nodes is soft.
+    #[error("`{0}` is only a preference: {NODE_INGRESS_USAGE}")]
+    IngressPreference(String),
+    /// The ingress health port is out of range or reserved.
+    #[error("`{0}` must be a port from 1 to 65535, other than {RELAY_PORT}")]
+    HealthPort(String),
+    /// Keys would be rotated too often.
+    #[error("{0} is too short: use 5s or more")]
+    KeyRotation(String),
+    /// A monitoring interval is out of range.
+    #[error(
+        "`{text}` must be off, or from {} to {}",
+        humantime::format_duration(*.min), humantime::format_duration(*.max)
+    )]
+    Interval {
+        /// The given value.
+        text: String,
+        /// The shortest valid interval.
+        min: Duration,
+        /// The longest valid interval.
+        max: Duration,
+    },
+    /// A disk usage threshold is out of range.
+    #[error("`{0}` must be off, or a percentage from 10 to 100")]
+    Percentage(String),
+    /// The size limit for logs is out of range.
+    #[error("`{0}` must be off, or a size from 1KiB to 1TiB")]
+    LogSize(String),
+    /// The webhook's URL is invalid. It may be secret, so it is not repeated.
+    #[error(
+        "use off, or an http:// or https:// URL of at most {URL_MAX_BYTES} bytes, with any password percent-encoded"
+    )]
+    Webhook,
+}
+
+/// Changes one setting.
+pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), SettingError> {
     let text = lenient::trim(text);
     let known = KEYS.iter().find(|known| lenient::is_keyword(key, known));
     match known.map_or(key, |known| *known) {
-        "strategy" => policy.strategy = strategy(text)?,
+        "strategy" => policy.strategy = text.parse()?,
         "slots" if lenient::is_keyword(text, NONE) => policy.slots = None,
         "slots" => policy.slots = Some(slots(text)?),
         "reserve-cpu" => policy.reserve.cpu_nanos = read_cpus(text)?,
@@ -93,12 +172,7 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
         }
         "key-rotation" => policy.key_rotation = key_rotation(text)?,
         known if policy.monitoring.set(known, text)? => {}
-        _ => {
-            let all = KEYS.join(", ");
-            return Err(format!(
-                "`{key}` is not a cluster setting: use one of {all}"
-            ));
-        }
+        _ => return Err(SettingError::UnknownKey(key.to_owned())),
     }
     Ok(())
 }
@@ -183,7 +257,7 @@ pub(crate) fn memory(bytes: u64) -> String {
     }
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
+fn bytes(text: &str) -> Result<u64, ParseError> {
     // `read_size` rejects zero, but can still check its unit.
     let unit = text
         .strip_prefix('0')
@@ -194,24 +268,21 @@ fn bytes(text: &str) -> Result<u64, String> {
     }
 }
 
-fn random_ports(text: &str) -> Result<RandomPorts, String> {
+fn random_ports(text: &str) -> Result<RandomPorts, SettingError> {
     let range = lenient::range::<u16>(text).filter(|(first, last)| *first > 0 && first <= last);
     let range = range.map(|(first, last)| RandomPorts { first, last });
-    range.ok_or_else(|| format!("`{text}` is not a port range such as 10000-29999"))
+    range.ok_or_else(|| SettingError::PortRange(text.to_owned()))
 }
 
-fn overlay_pool(text: &str) -> Result<Subnet, String> {
-    let pool: Subnet = text.parse().map_err(|error: BadSubnet| error.to_string())?;
+fn overlay_pool(text: &str) -> Result<Subnet, SettingError> {
+    let pool: Subnet = text.parse()?;
     match pool.bits() {
         8..=SMALLEST_SUBNET => Ok(pool),
-        _ => Err(format!(
-            "`{text}` must be a subnet from /8 to /{SMALLEST_SUBNET}, such as 10.128.0.0/9"
-        )),
+        _ => Err(SettingError::PoolSize(text.to_owned())),
     }
 }
 
-fn node_ingress(text: &str) -> Result<Option<Vec<String>>, String> {
-    const MAX_BYTES: usize = 4096;
+fn node_ingress(text: &str) -> Result<Option<Vec<String>>, SettingError> {
     if let Ok(is_on) = switch(
         text,
         &[("all", true), (NONE, false), ("off", false)],
@@ -220,46 +291,47 @@ fn node_ingress(text: &str) -> Result<Option<Vec<String>>, String> {
     ) {
         return Ok(is_on.then(Vec::new));
     }
-    let usage = "use all, off, or constraints such as node.labels.edge==true";
-    if text.len() > MAX_BYTES || lenient::list(text).next().is_none() {
-        return Err(format!("{usage}, of at most {MAX_BYTES} bytes"));
+
+    if text.len() > NODE_INGRESS_MAX_BYTES || lenient::list(text).next().is_none() {
+        return Err(SettingError::IngressLength);
     }
     let constraints = lenient::list(text).map(|one| match Constraint::parse(one) {
-        Ok(parsed) if parsed.is_soft() => Err(format!("`{one}` is only a preference: {usage}")),
+        Ok(parsed) if parsed.is_soft() => Err(SettingError::IngressPreference(one.to_owned())),
         Ok(_) => Ok(one.to_owned()),
-        Err(error) => Err(format!("{error}: {usage}")),
+        Err(error) => Err(SettingError::IngressConstraint(error)),
     });
     constraints.collect::<Result<_, _>>().map(Some)
 }
 
-fn ingress_health_port(text: &str) -> Result<u16, String> {
+fn ingress_health_port(text: &str) -> Result<u16, SettingError> {
     let port = text
         .parse()
         .ok()
         .filter(|port| ![0, RELAY_PORT].contains(port));
-    port.ok_or_else(|| format!("`{text}` must be a port from 1 to 65535, other than {RELAY_PORT}"))
+    port.ok_or_else(|| SettingError::HealthPort(text.to_owned()))
 }
 
-fn encryption(text: &str) -> Result<bool, String> {
+fn encryption(text: &str) -> Result<bool, ParseError> {
     switch(text, &[("on", true), ("off", false)], false, true)
 }
 
-fn key_rotation(text: &str) -> Result<Duration, String> {
-    let lifetime = Some(read_duration(text)?).filter(|it| *it >= Duration::from_secs(5));
-    lifetime.ok_or_else(|| format!("{text} is too short: use 5s or more"))
+fn key_rotation(text: &str) -> Result<Duration, SettingError> {
+    let lifetime =
+        Some(read_duration(text)?).filter(|lifetime| *lifetime >= Duration::from_secs(5));
+    lifetime.ok_or_else(|| SettingError::KeyRotation(text.to_owned()))
 }
 
-fn network_driver(text: &str) -> Result<NetworkDriver, String> {
+fn network_driver(text: &str) -> Result<NetworkDriver, ParseError> {
     use NetworkDriver::{Bridge, Overlay};
     keyword(text, &[("bridge", Bridge), ("overlay", Overlay)])
 }
 
-fn service_hostconfig(text: &str) -> Result<HostOptions, String> {
+fn service_hostconfig(text: &str) -> Result<HostOptions, ParseError> {
     let all = [HostOptions::All, HostOptions::Resources, HostOptions::None];
     keyword(text, &all.map(|options| (options.name(), options)))
 }
 
-fn missing_bind(text: &str) -> Result<MissingBind, String> {
+fn missing_bind(text: &str) -> Result<MissingBind, ParseError> {
     use MissingBind::{Auto, Create, Refuse};
     keyword(
         text,
@@ -268,7 +340,7 @@ fn missing_bind(text: &str) -> Result<MissingBind, String> {
 }
 
 /// `true` is rejected, since it could mean either `warn` or `refuse`.
-fn survive(text: &str) -> Result<SurviveNodeLoss, String> {
+fn survive(text: &str) -> Result<SurviveNodeLoss, ParseError> {
     use SurviveNodeLoss::{Off, Refuse, Warn};
     match lenient::boolean(text) {
         Some(false) => Ok(Off),
@@ -276,51 +348,44 @@ fn survive(text: &str) -> Result<SurviveNodeLoss, String> {
     }
 }
 
-fn rebalance(text: &str) -> Result<Rebalance, String> {
+fn rebalance(text: &str) -> Result<Rebalance, ParseError> {
     use Rebalance::{Auto, Off};
     switch(text, &[("off", Off), ("auto", Auto)], Off, Auto)
 }
 
-fn on_node_loss(text: &str) -> Result<OnNodeLoss, String> {
+fn on_node_loss(text: &str) -> Result<OnNodeLoss, ParseError> {
     use OnNodeLoss::{Hold, Move};
     keyword(text, &[("move", Move), ("hold", Hold)])
 }
 
 /// Parses `0.05` or `5%` into thousandths.
-fn overcommit(text: &str) -> Result<u64, String> {
+fn overcommit(text: &str) -> Result<u64, SettingError> {
     let read = match text.strip_suffix('%') {
         Some(percent) => decimal(percent, 1),
         None => decimal(text, 3),
     };
     let read = read.filter(|share| *share <= 100_000);
-    read.ok_or_else(|| format!("`{text}` must be a share from 0 to 100, as in 0.05 for 5 % more"))
+    read.ok_or_else(|| SettingError::Overcommit(text.to_owned()))
 }
 
-fn strategy(text: &str) -> Result<Strategy, String> {
-    text.parse()
-        .map_err(|error: InvalidStrategy| error.to_string())
-}
-
-fn files(text: &str) -> Result<u64, String> {
+fn files(text: &str) -> Result<u64, SettingError> {
     let count = text
         .parse()
         .ok()
         .filter(|count| (1..=1_000_000).contains(count));
-    count.ok_or_else(|| format!("`{text}` must be a number of files from 1 to 1000000"))
+    count.ok_or_else(|| SettingError::FileCount(text.to_owned()))
 }
 
-fn slots(text: &str) -> Result<u32, String> {
+fn slots(text: &str) -> Result<u32, SettingError> {
     let count = text.parse().ok().filter(|count| *count > 0);
-    count.ok_or_else(|| format!("`{text}` must be a number of containers, 1 or more"))
+    count.ok_or_else(|| SettingError::Slots(text.to_owned()))
 }
 
 /// Parses the node timeout. Probes run every second, and a node must miss at least two before it counts as lost.
-fn node_timeout(text: &str) -> Result<Duration, String> {
+fn node_timeout(text: &str) -> Result<Duration, SettingError> {
     const MIN: Duration = Duration::from_secs(2);
     match read_duration(text)? {
-        timeout if timeout < MIN => Err(format!(
-            "{text} is too short: nodes are probed once a second; use 2s or more"
-        )),
+        timeout if timeout < MIN => Err(SettingError::NodeTimeout(text.to_owned())),
         timeout => Ok(timeout),
     }
 }
@@ -381,7 +446,9 @@ mod tests {
         ] {
             set_policy(&mut policy, key, text).expect_err(text);
         }
-        let unknown = set_policy(&mut policy, "drain", "1").expect_err("not the cluster's");
+        let unknown = set_policy(&mut policy, "drain", "1")
+            .expect_err("not the cluster's")
+            .to_string();
         assert!(unknown.contains("use one of strategy, slots"), "{unknown}");
     }
 }

@@ -80,7 +80,9 @@ enum Error {
     #[error("{0} is this command's own socket: name a manager, or choose another --listen")]
     OwnSocket(Address),
     #[error("invalid --listen: {0}")]
-    BadListen(String),
+    BadListen(#[source] crate::PathError),
+    #[error("invalid --listen: {0} is not a local socket")]
+    RemoteListen(String),
     #[error("cannot listen on {}: {source} (choose another --listen)", path.display())]
     Listen { path: PathBuf, source: io::Error },
     #[error("cannot write {}: {source}", path.display())]
@@ -140,7 +142,7 @@ impl Connect {
         };
         let path = text.strip_prefix("unix://").unwrap_or(text);
         if path.contains("://") {
-            return Err(Error::BadListen(format!("{text} is not a local socket")));
+            return Err(Error::RemoteListen(text.clone()));
         }
         let home = directory(environment, "HOME");
         Base::working_directory(home.as_deref())

@@ -49,7 +49,8 @@ pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Ne
         Action::Drain => update_node(visitor, name, json!({"Availability": "drain"})).await,
         Action::Activate => update_node(visitor, name, json!({"Availability": "active"})).await,
         Action::Maintain => {
-            let duration = read_duration(form.text("duration")).map_err(ApiError::bad_parameter)?;
+            let duration = read_duration(form.text("duration"))
+                .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
             update_node(
                 visitor,
                 name,
