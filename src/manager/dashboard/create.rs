@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use askama::Template;
 use flotilla_model::admin_api::Plan;
@@ -40,12 +41,13 @@ struct Command(Option<String>);
 
 impl Form<'_> {
     /// Renders the form with its preview or validation error.
-    pub fn page(&self, planned: &Result<(NewWorkload, Plan), String>) -> Page {
+    pub fn page(&self, planned: &Result<(NewWorkload, Plan), ApiError>) -> Page {
         let ranking = Ranking {
             heading: "Placement preview",
-            sentences: planned
-                .as_ref()
-                .map_or_else(|why| vec![why.clone()], |(new, plan)| sentences(new, plan)),
+            sentences: planned.as_ref().map_or_else(
+                |why| vec![why.to_string()],
+                |(new, plan)| sentences(new, plan),
+            ),
             decision: planned
                 .as_ref()
                 .ok()

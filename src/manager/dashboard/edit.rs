@@ -9,7 +9,7 @@ use flotilla_planner::acme::short_digest;
 use serde_json::{Value, json};
 
 use crate::new_workload::size;
-use crate::{Page, Role, Table, versions};
+use crate::{FormError, Page, Role, Table, versions};
 
 /// The field with the digest of the spec that the form was filled from.
 const BASE: &str = "base";
@@ -60,10 +60,11 @@ pub fn page(name: &str, spec: &Value, submitted: &Query) -> Page {
         hidden.push((field, text.to_owned()));
     }
     let edited = is_submitted.then(|| apply(spec, submitted)).transpose();
+    let refusal = edited.as_ref().err().map(FormError::to_string);
     let form = Form {
         fields: &fields,
         has_replicas: spec["Mode"]["Replicated"].is_object(),
-        refusal: edited.as_ref().err().map(String::as_str),
+        refusal: refusal.as_deref(),
     };
     let page = Page::new(format!("Edit {name}"));
     let Ok(Some(edited)) = &edited else {
@@ -85,9 +86,9 @@ pub fn page(name: &str, spec: &Value, submitted: &Query) -> Page {
 }
 
 /// Returns the spec with the form's edits. Fails if it has changed since the form was filled.
-pub fn apply(spec: &Value, form: &Query) -> Result<Value, String> {
+pub fn apply(spec: &Value, form: &Query) -> Result<Value, FormError> {
     if form.text(BASE) != digest(spec) {
-        return Err("The service has changed meanwhile. Make your edits again.".to_owned());
+        return Err(FormError::Outdated);
     }
     let mut edited = spec.clone();
     for (field, before) in values(spec) {
@@ -99,7 +100,7 @@ pub fn apply(spec: &Value, form: &Query) -> Result<Value, String> {
     Ok(edited)
 }
 
-fn set(spec: &mut Value, field: &str, text: &str) -> Result<(), String> {
+fn set(spec: &mut Value, field: &str, text: &str) -> Result<(), FormError> {
     let container = ["TaskTemplate", "ContainerSpec"];
     let (path, value) = match (field, AMOUNTS.iter().find(|it| it.0 == field)) {
         (_, Some((_, label, kind, unit))) => {
@@ -108,10 +109,10 @@ fn set(spec: &mut Value, field: &str, text: &str) -> Result<(), String> {
                 (_, "NanoCPUs") => read_cpus(text),
                 _ => read_size(text).map(|bytes| bytes as u64),
             };
-            let amount = amount.map_err(|why| format!("{label}: {why}"))?;
+            let amount = amount.map_err(|source| FormError::Amount { label, source })?;
             (vec!["TaskTemplate", "Resources", kind, unit], json!(amount))
         }
-        ("image", _) if text.is_empty() => return Err("Name an image, such as nginx".to_owned()),
+        ("image", _) if text.is_empty() => return Err(FormError::NoImage),
         ("image", _) => ([&container[..], &["Image"]].concat(), json!(text)),
         ("environment", _) => (
             [&container[..], &["Env"]].concat(),
@@ -120,7 +121,7 @@ fn set(spec: &mut Value, field: &str, text: &str) -> Result<(), String> {
         ("replicas", _) if spec["Mode"]["Replicated"].is_object() => {
             let count: u64 = text
                 .parse()
-                .map_err(|_| format!("Replicas: {text} is not a number"))?;
+                .map_err(|_| FormError::Replicas(text.to_owned()))?;
             (vec!["Mode", "Replicated", "Replicas"], json!(count))
         }
         _ => return Ok(()),
@@ -186,13 +187,14 @@ fn variable_line(variable: &str) -> String {
     }
 }
 
-fn read_environment(text: &str) -> Result<Vec<String>, String> {
+fn read_environment(text: &str) -> Result<Vec<String>, FormError> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let variable = |line: &str| match line.starts_with('"') {
-        true => serde_json::from_str(line).map_err(|_| {
-            "Environment: a line that begins with a quote must be a JSON string".to_owned()
-        }),
-        false => Ok(line.to_owned()),
+    let variable = |line: &str| {
+        if line.starts_with('"') {
+            serde_json::from_str(line).map_err(|_| FormError::QuotedVariable)
+        } else {
+            Ok(line.to_owned())
+        }
     };
     lines.map(variable).collect()
 }
@@ -249,7 +251,7 @@ mod tests {
             ((BASE, "0"), "has changed"),
         ] {
             assert!(
-                apply(&spec(), &form(&[edit])).is_err_and(|it| it.contains(why)),
+                apply(&spec(), &form(&[edit])).is_err_and(|error| error.to_string().contains(why)),
                 "{why}"
             );
         }

@@ -1,5 +1,6 @@
 //! The container file browser.
 
+use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use askama::Template;
 
@@ -8,6 +9,20 @@ use flotilla_model::resources::Kind;
 
 use crate::archive::Item;
 use crate::{Cell, Page, Table, Tone};
+
+/// Why the content of a path is not available.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The request for the archive has timed out.
+    #[error("its node did not respond: try again")]
+    Timeout,
+    /// The request for the archive has failed.
+    #[error(transparent)]
+    Request(#[from] ApiError),
+    /// The archive is malformed or incomplete.
+    #[error("the engine's archive cannot be read: {0}")]
+    Archive(#[source] std::io::Error),
+}
 
 /// A path in a container. Renders as the navigation form.
 #[derive(Debug, Template)]
@@ -35,13 +50,13 @@ impl<'a> Place<'a> {
     }
 
     /// Renders the path's content or the read error. `name` is the container's name.
-    pub fn page(&self, name: &str, content: &Result<Content, String>) -> Page {
+    pub fn page(&self, name: &str, content: &Result<Content, ReadError>) -> Page {
         let (text, items): (_, &[Item]) = match content {
             Ok(Content::Directory { items, is_complete }) => {
                 (Text::of_directory(items, *is_complete), items)
             }
             Ok(Content::File(item, start)) => (self.text(item, start), &[]),
-            Err(why) => (Text::note(Cell::state(why, Tone::Bad)), &[]),
+            Err(why) => (Text::note(Cell::state(why.to_string(), Tone::Bad)), &[]),
         };
         let rows = items.iter().map(|item| self.row(item)).collect();
         let table = Table::whole(&self.path, &["Name", "Size", "Mode", "Changed (UTC)"], rows);

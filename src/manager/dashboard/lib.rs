@@ -25,6 +25,7 @@ pub mod waiting;
 mod action;
 mod archive;
 mod chart;
+mod form_error;
 mod new_workload;
 mod page;
 mod table;
@@ -34,6 +35,7 @@ mod versions;
 
 pub use action::Action;
 pub use flotilla_model::admin_api::Role;
+pub use form_error::FormError;
 pub use new_workload::NewWorkload;
 pub use page::{Page, Part, Tone, link};
 pub use table::{Cell, Search, Table};

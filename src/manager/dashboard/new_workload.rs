@@ -6,8 +6,10 @@ use api_compat::protocol::query::Query;
 use flotilla_model::parse::{read_cpus, read_size};
 use serde_json::{Value, json};
 
+use crate::FormError;
+
 /// Bounds the cost of the preview, which places every replica as the user types.
-const MAX_REPLICAS: u32 = 1000;
+pub(super) const MAX_REPLICAS: u32 = 1000;
 
 /// A service or container to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,23 +32,21 @@ pub struct NewWorkload {
 }
 
 impl NewWorkload {
-    /// Parses the form. Errors name the invalid field and the expected format.
-    pub fn read(form: &Query, is_service: bool) -> Result<Self, String> {
+    /// Parses the form.
+    pub fn read(form: &Query, is_service: bool) -> Result<Self, FormError> {
         let field = |name| Some(form.text(name).trim()).filter(|text| !text.is_empty());
         let ports = form
             .text("ports")
             .split([',', ' '])
             .filter(|text| !text.is_empty());
         let command = form.text("command").trim();
-        let words = shlex::split(command).ok_or("Command: a quote is not closed")?;
+        let words = shlex::split(command).ok_or(FormError::UnclosedQuote)?;
         // Options are for the image's entrypoint.
         let needs_shell = !command.starts_with('-') && has_shell_syntax(command);
         Ok(Self {
             needs_shell,
             name: field("name").unwrap_or_default().to_owned(),
-            image: field("image")
-                .ok_or("Name an image, such as nginx")?
-                .to_owned(),
+            image: field("image").ok_or(FormError::NoImage)?.to_owned(),
             replicas: is_service
                 .then(|| field("replicas").map_or(Ok(1), replicas))
                 .transpose()?,
@@ -57,12 +57,18 @@ impl NewWorkload {
             environment: lines(form.text("environment")),
             constraints: lines(form.text("constraints")),
             ports: ports.map(port).collect::<Result<_, _>>()?,
-            cpu_nanos: field("cpus")
-                .map_or(Ok(0), read_cpus)
-                .map_err(|why| format!("CPUs: {why}"))?,
-            memory_bytes: field("memory")
-                .map_or(Ok(0), read_size)
-                .map_err(|why| format!("Memory: {why}"))? as u64,
+            cpu_nanos: field("cpus").map_or(Ok(0), read_cpus).map_err(|source| {
+                FormError::Amount {
+                    label: "CPUs",
+                    source,
+                }
+            })?,
+            memory_bytes: field("memory").map_or(Ok(0), read_size).map_err(|source| {
+                FormError::Amount {
+                    label: "Memory",
+                    source,
+                }
+            })? as u64,
         })
     }
 
@@ -198,22 +204,22 @@ fn lines(text: &str) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-fn replicas(text: &str) -> Result<u32, String> {
+fn replicas(text: &str) -> Result<u32, FormError> {
     let number = text
         .parse()
         .ok()
         .filter(|number| (1..=MAX_REPLICAS).contains(number));
-    number.ok_or_else(|| format!("Replicas: {text} is not a number from 1 to {MAX_REPLICAS}"))
+    number.ok_or_else(|| FormError::InitialReplicas(text.to_owned()))
 }
 
-fn port(text: &str) -> Result<(u16, u16), String> {
+fn port(text: &str) -> Result<(u16, u16), FormError> {
     let (published, target) = text.split_once(':').unwrap_or((text, text));
     let ports = published
         .trim()
         .parse()
         .ok()
         .zip(target.trim().parse().ok());
-    ports.ok_or_else(|| format!("Ports: {text} must be PUBLISHED:TARGET, as in 8080:80"))
+    ports.ok_or_else(|| FormError::Port(text.to_owned()))
 }
 
 #[cfg(test)]
@@ -248,7 +254,7 @@ mod tests {
     fn check(form: &str, is_service: bool, expected: &str) {
         let read = NewWorkload::read(&Query::parse_lossy(form), is_service);
         assert_eq!(
-            read.map_or_else(|why| why, |new| new.command_line()),
+            read.map_or_else(|why| why.to_string(), |new| new.command_line()),
             expected
         );
     }

@@ -1,5 +1,6 @@
 //! The volume page: its protection and its backups.
 
+use api_compat::protocol::error::ApiError;
 use flotilla_model::TeamName;
 use flotilla_model::admin_api::{Snapshot, VolumeStatus};
 use flotilla_model::resources::Memory;
@@ -15,7 +16,7 @@ use crate::{Action, Cell, Page, Role, Table, Tone, link};
 pub fn page(
     volume: &VolumeStatus,
     team: Option<&TeamName>,
-    snapshots: &Result<Vec<Snapshot>, String>,
+    snapshots: &Result<Vec<Snapshot>, ApiError>,
     role: Role,
     now: Timestamp,
 ) -> Page {

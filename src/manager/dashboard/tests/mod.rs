@@ -322,7 +322,7 @@ fn create_form_previews_placement() {
     };
     check(
         "create",
-        &form.page(&NewWorkload::read(fields, false).map(|new| (new, plan))),
+        &form.page(&Ok((NewWorkload::read(fields, false).unwrap(), plan))),
     );
 }
 

@@ -63,7 +63,9 @@ pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Ne
         }
         Action::AddNode => add_node(visitor, form.text("endpoint"), name.trim()).await,
         Action::Edit => {
-            let edit = |spec: &Value| edit::apply(spec, &form).map_err(ApiError::conflict);
+            let edit = |spec: &Value| {
+                edit::apply(spec, &form).map_err(|error| ApiError::conflict(error.to_string()))
+            };
             replace_spec(visitor, name, "", &edit).await
         }
         Action::BackUp => {
@@ -76,7 +78,8 @@ pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Ne
 
 async fn create(visitor: &Visitor, form: &Query) -> Next {
     let is_service = visitor.proxy.manager.cluster().swarm().is_some();
-    let new = NewWorkload::read(form, is_service).map_err(ApiError::bad_parameter)?;
+    let new = NewWorkload::read(form, is_service)
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     if !is_service {
         return run(visitor, &new).await;
     }

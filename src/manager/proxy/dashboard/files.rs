@@ -5,10 +5,11 @@
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
+use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use bytes::{Buf as _, Bytes};
 use flotilla_dashboard::Role;
-use flotilla_dashboard::files::{Content, Place};
+use flotilla_dashboard::files::{Content, Place, ReadError};
 use flotilla_engine::EngineReply;
 use flotilla_model::ContainerId;
 use flotilla_runtime::clock;
@@ -37,10 +38,14 @@ pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
     Ok(place.page(&container.name(), &content))
 }
 
-async fn read(visitor: &Visitor, container: ContainerId, path: String) -> Result<Content, String> {
+async fn read(
+    visitor: &Visitor,
+    container: ContainerId,
+    path: String,
+) -> Result<Content, ReadError> {
     let until = clock::deadline(TIMEOUT);
     let body = timeout_at(until.into(), open(visitor, container, &path)).await;
-    let body = body.map_err(|_| "its node did not respond: try again")??;
+    let body = body.map_err(|_| ReadError::Timeout)??;
     let archive = Blocking {
         body: Limited::new(body, ARCHIVE_BYTES),
         chunk: Bytes::new(),
@@ -48,13 +53,13 @@ async fn read(visitor: &Visitor, container: ContainerId, path: String) -> Result
     };
     let content = tokio::task::spawn_blocking(move || Content::read(&path, archive)).await;
     let content = content.unwrap_or_else(|failure| Err(failure.into()));
-    content.map_err(|error| format!("the engine's archive cannot be read: {error}"))
+    content.map_err(ReadError::Archive)
 }
 
-async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<Body, String> {
+async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<Body, ApiError> {
     let target = format!("/containers/{container}/archive?path={}", escaped(path));
     let reply = visitor.send(Method::GET, &target, None).await;
-    let (parts, body) = reply.map_err(|error| error.message)?.into_parts();
+    let (parts, body) = reply?.into_parts();
     if parts.status.is_success() {
         return Ok(body);
     }
@@ -62,12 +67,13 @@ async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<B
         .await
         .unwrap_or_default();
     let (status, headers) = (parts.status, parts.headers);
-    Err(EngineReply {
+    let message = EngineReply {
         status,
         headers,
         body,
     }
-    .message())
+    .message();
+    Err(ApiError { status, message })
 }
 
 /// Adapts a body to blocking reads.

@@ -156,7 +156,7 @@ async fn volume(visitor: &Visitor, name: &str) -> Gathered {
     let all: Vec<VolumeStatus> = visitor.get(admin_api::VOLUMES).await?;
     let known = all.into_iter().find(|it| it.name == name);
     let path = format!("{}/{}/snapshots", admin_api::VOLUMES, escaped(name));
-    let snapshots = visitor.get(&path).await.map_err(|error| error.message);
+    let snapshots = visitor.get(&path).await;
     // The backups of a volume outlast it, and a plugin's volume has no status.
     if known.is_none() && !snapshots.as_ref().is_ok_and(|all: &Vec<_>| !all.is_empty()) {
         visitor
@@ -215,8 +215,9 @@ pub(super) async fn create(visitor: &Visitor, fields: &Query, refusal: Option<&s
     Ok(form.page(&plan(visitor, &form).await))
 }
 
-async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan), String> {
-    let new = NewWorkload::read(form.fields, form.is_service)?;
+async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan), ApiError> {
+    let new = NewWorkload::read(form.fields, form.is_service)
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     let mut create = new.container();
     if visitor.proxy.manager.core.image(&new.image).is_none() {
         // The image will be pulled, so it must not exclude any node.
@@ -228,7 +229,7 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
             &json!({"Create": create, "Count": new.replicas}),
         )
         .await;
-    Ok((new, plan.map_err(|error| error.message)?))
+    Ok((new, plan?))
 }
 
 async fn node(visitor: &Visitor, query: &Query) -> Gathered {
