@@ -88,16 +88,19 @@ impl Audit {
     }
 }
 
-fn time(text: &str) -> Result<Timestamp, String> {
+/// An invalid value of `--since` or `--until`.
+#[derive(Debug, thiserror::Error)]
+#[error("expected a duration such as 2h, a date such as 2026-01-31, or a timestamp")]
+struct BadTime;
+
+fn time(text: &str) -> Result<Timestamp, BadTime> {
     let (text, now) = (text.trim(), clock::now());
     let ago = || {
         now.checked_sub(flotilla_model::parse::read_duration(text).ok()?)
             .ok()
     };
     let time = timestamp::parse(text, now).ok().flatten().or_else(ago);
-    time.ok_or_else(|| {
-        "expected a duration such as 2h, a date such as 2026-01-31, or a timestamp".to_owned()
-    })
+    time.ok_or(BadTime)
 }
 
 fn table(entries: &[DetailedAuditEntry]) -> String {

@@ -22,14 +22,15 @@ enum Key {
     Label,
 }
 
+/// An invalid value of `--filter`.
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` must be name=, status=, availability= or label= with a value, as in status=down")]
+pub(super) struct BadFilter(String);
+
 impl Filter {
     /// Parses `KEY=VALUE`.
-    pub(super) fn read(text: &str) -> Result<Self, String> {
-        let invalid = || {
-            format!(
-                "`{text}` must be name=, status=, availability= or label= with a value, as in status=down"
-            )
-        };
+    pub(super) fn read(text: &str) -> Result<Self, BadFilter> {
+        let invalid = || BadFilter(text.to_owned());
         let (key, value) = text.split_once('=').ok_or_else(invalid)?;
         let key = match &*key.trim().to_ascii_lowercase() {
             "name" => Key::Name,
@@ -386,7 +387,7 @@ b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 
         assert_eq!(left(&["label=disk=ssd", "label=disk=hdd"]), "");
         assert_eq!(left(&["availability=pause"]), "");
         for invalid in ["name", "state=down", "=x"] {
-            let message = Filter::read(invalid).expect_err(invalid);
+            let message = Filter::read(invalid).expect_err(invalid).to_string();
             assert!(message.ends_with("as in status=down"), "{message}");
         }
     }

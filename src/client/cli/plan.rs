@@ -145,15 +145,20 @@ impl Plan {
     }
 }
 
+/// An invalid value of `--gpus`.
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` must be a number of GPUs, 1 or more, or all")]
+struct BadGpuCount(String);
+
 /// Parses a number of GPUs as `docker run --gpus` does. A negative number means all.
-fn read_gpus(text: &str) -> Result<i64, String> {
+fn read_gpus(text: &str) -> Result<i64, BadGpuCount> {
     if api_compat::extensions::values::is_keyword(text, "all") {
         return Ok(-1);
     }
     let count = text.parse::<u32>().ok().filter(|count| *count > 0);
     count
         .map(i64::from)
-        .ok_or_else(|| format!("`{text}` must be a number of GPUs, 1 or more, or all"))
+        .ok_or_else(|| BadGpuCount(text.to_owned()))
 }
 
 #[cfg(test)]

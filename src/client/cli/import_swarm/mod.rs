@@ -9,12 +9,13 @@ mod translate;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use api_compat::protocol::error::ApiError;
 use clap::Args;
 use flotilla_model::Endpoint;
 use serde_json::Value;
 
 use crate::address::Target;
-use crate::client::Client;
+use crate::client::{self, Client};
 use crate::command::{Error, with_client};
 use source::Swarm;
 use translate::{Ids, id_of, items, name_of, text};
@@ -82,6 +83,21 @@ impl Kind {
     }
 }
 
+/// Why an object was not imported.
+#[derive(Debug, thiserror::Error)]
+enum ImportError {
+    #[error("it is not an overlay network; create it manually with `docker network create`")]
+    NotOverlay,
+    #[error("{why}; create it manually with `docker secret create {name} FILE`")]
+    SecretUnavailable { name: String, why: &'static str },
+    #[error(transparent)]
+    InvalidSpec(ApiError),
+    #[error("it needs {0}, which was not imported")]
+    MissingReference(String),
+    #[error(transparent)]
+    Create(#[from] client::Error),
+}
+
 struct Import<'a> {
     client: &'a Client,
     swarm: &'a Swarm,
@@ -127,7 +143,7 @@ impl Import<'_> {
     }
 
     /// Records the outcome and returns its description.
-    fn record(&mut self, object: &Value, copied: Result<(String, &str), String>) -> String {
+    fn record(&mut self, object: &Value, copied: Result<(String, &str), ImportError>) -> String {
         match copied {
             Ok((id, words)) => {
                 self.ids.insert(id_of(object).to_owned(), id);
@@ -141,7 +157,7 @@ impl Import<'_> {
     }
 
     /// Creates the copy and returns its ID.
-    async fn create(&mut self, kind: Kind, object: &Value) -> Result<String, String> {
+    async fn create(&mut self, kind: Kind, object: &Value) -> Result<String, ImportError> {
         let body = match kind {
             Kind::Network => translate::network(object)?,
             Kind::Config => object["Spec"].clone(),
@@ -149,11 +165,7 @@ impl Import<'_> {
             Kind::Service => translate::service(object, &self.ids)?,
         };
         let path = format!("/{}s/create", kind.name());
-        let created: Value = self
-            .client
-            .post(&path, &body)
-            .await
-            .map_err(|why| why.to_string())?;
+        let created: Value = self.client.post(&path, &body).await?;
         for warning in items(&created["Warnings"]) {
             self.notes
                 .push(format!("{}: {}", name_of(object), text(warning)));

@@ -10,6 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use flotilla_model::Endpoint;
 use serde_json::{Value, json};
 
+use super::ImportError;
+
 /// An unsatisfiable constraint for global services, which cannot be scaled to 0.
 const UNSATISFIABLE: &str = "node.id==nowhere";
 
@@ -49,12 +51,9 @@ pub(super) fn name_of(object: &Value) -> &str {
 }
 
 /// Translates a network. Omits the subnet, which the swarm still uses, possibly on the same hosts.
-pub(super) fn network(network: &Value) -> Result<Value, String> {
+pub(super) fn network(network: &Value) -> Result<Value, ImportError> {
     if network["Driver"] != "overlay" {
-        return Err(
-            "it is not an overlay network; create it manually with `docker network create`"
-                .to_owned(),
-        );
+        return Err(ImportError::NotOverlay);
     }
     let fields = [
         "Name",
@@ -74,15 +73,20 @@ pub(super) fn network(network: &Value) -> Result<Value, String> {
     Ok(body)
 }
 
-pub(super) fn secret(secret: &Value, data: Result<Vec<u8>, &str>) -> Result<Value, String> {
+pub(super) fn secret(
+    secret: &Value,
+    data: Result<Vec<u8>, &'static str>,
+) -> Result<Value, ImportError> {
     let spec = &secret["Spec"];
-    let data = match spec["Templating"].is_null() && spec["Driver"].is_null() {
-        true => data,
-        false => Err("a template or a driver generates its data for each task"),
+    let data = if spec["Templating"].is_null() && spec["Driver"].is_null() {
+        data
+    } else {
+        Err("a template or a driver generates its data for each task")
     };
     let name = name_of(secret);
-    let data = data.map_err(|why| {
-        format!("{why}; create it manually with `docker secret create {name} FILE`")
+    let data = data.map_err(|why| ImportError::SecretUnavailable {
+        name: name.to_owned(),
+        why,
     })?;
     Ok(json!({"Name": name, "Labels": spec["Labels"], "Data": STANDARD.encode(data)}))
 }
@@ -99,7 +103,7 @@ pub(super) fn secret_path(task: &Value, secret: &str) -> Option<String> {
     (task["Status"]["State"] == "running").then(|| format!("{dir}{file}"))
 }
 
-pub(super) fn service(service: &Value, ids: &Ids) -> Result<Value, String> {
+pub(super) fn service(service: &Value, ids: &Ids) -> Result<Value, ImportError> {
     // This also validates the field types that the code below relies on.
     let mode = mode_of(service)?;
     let mut spec = service["Spec"].clone();
@@ -112,21 +116,16 @@ pub(super) fn service(service: &Value, ids: &Ids) -> Result<Value, String> {
     Ok(spec)
 }
 
-fn mode_of(service: &Value) -> Result<Mode, String> {
+fn mode_of(service: &Value) -> Result<Mode, ImportError> {
     let spec = ServiceSpec::parse(&service["Spec"].to_string());
-    spec.map(|spec| spec.mode).map_err(|error| error.message)
+    spec.map(|spec| spec.mode).map_err(ImportError::InvalidSpec)
 }
 
-fn replace_ids(spec: &mut Value, ids: &Ids) -> Result<(), String> {
+fn replace_ids(spec: &mut Value, ids: &Ids) -> Result<(), ImportError> {
     for (list, id, name) in REFERENCES {
         let list = spec.pointer_mut(list).and_then(Value::as_array_mut);
         for reference in list.into_iter().flatten().filter(|one| one.is_object()) {
-            let missing = || {
-                format!(
-                    "it needs {}, which was not imported",
-                    text(&reference[name])
-                )
-            };
+            let missing = || ImportError::MissingReference(text(&reference[name]).to_owned());
             let new_id = ids.get(text(&reference[id])).ok_or_else(missing)?;
             reference[id] = json!(new_id);
         }
@@ -200,7 +199,7 @@ mod tests {
         let ports = json!([{"TargetPort": 80, "PublishedPort": 30007}]);
         let web =
             json!({"Spec": {"Name": "web", "TaskTemplate": task}, "Endpoint": {"Ports": ports}});
-        assert!(service(&web, &Ids::new()).is_err_and(|why| why.contains("needs old")));
+        assert!(service(&web, &Ids::new()).is_err_and(|why| why.to_string().contains("needs old")));
         let spec = service(&web, &Ids::from([("old".into(), "new".into())])).expect("a spec");
         assert_eq!(spec["TaskTemplate"]["Networks"][0]["Target"], "new");
         assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 0);
