@@ -78,7 +78,7 @@ pub use protection::{
 };
 pub use resources::{Resources, Shortfall};
 pub use restarts::Restarts;
-pub use scale_spec::{Measure, ScaleSpec};
+pub use scale_spec::{Measure, ScaleSpec, ScaleSpecError};
 pub use scaling::{Scaling, with_replicas};
 pub use sealed::Sealed;
 pub use service::{

@@ -54,9 +54,65 @@ impl fmt::Display for Measure {
     }
 }
 
+/// Why a service's autoscaling labels cannot work.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ScaleSpecError {
+    /// This label is on the service's containers.
+    #[error(
+        "the label {0} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"
+    )]
+    OnContainers(String),
+    /// The label with this suffix is not an option.
+    #[error("the label {SCALE}{0} would have no effect: the options of {SCALE} are {known}", known = OPTIONS[1..].join(", "))]
+    UnknownOption(String),
+    /// The label with this suffix is set, but the range is not.
+    #[error("the label {SCALE}{0} needs a range: add a label such as {SCALE}=2-10")]
+    MissingRange(String),
+    /// A value is malformed.
+    #[error("the label {label}={value} must be {expected}")]
+    InvalidValue {
+        /// The label.
+        label: String,
+        /// Its value.
+        value: String,
+        /// The valid form.
+        expected: String,
+    },
+    /// The service is global or a job.
+    #[error(
+        "the label {SCALE} needs a replicated service: remove the label from global services and jobs"
+    )]
+    NotReplicated,
+    /// The service reserves no resources.
+    #[error(
+        "the label {SCALE} needs a reservation, to know how many replicas fit: add --reserve-cpu, or resources.reservations in a stack file"
+    )]
+    NoReservation,
+    /// A CPU target has neither a reservation nor a limit to refer to.
+    #[error(
+        "the label {SCALE} needs the CPU of one replica, of which the target is a share: add --reserve-cpu or --limit-cpu"
+    )]
+    NoCpu,
+    /// The CPU limit keeps replicas from exceeding the target.
+    #[error(
+        "the label {SCALE} needs a target of at most 90% of the CPU limit, or it would never grow: lower the target, or raise --limit-cpu"
+    )]
+    TargetOutOfReach,
+    /// A traffic target has no port at which to measure.
+    #[error(
+        "the label {SCALE} needs a TCP ingress port, to count connections or requests: publish one, without mode=host"
+    )]
+    NoIngressPort,
+    /// Nothing would scale the service up from zero.
+    #[error(
+        "the label {SCALE} needs a target of connections or requests to come back from 0: set one, or begin the range at 1"
+    )]
+    ZeroWithoutTraffic,
+}
+
 impl ScaleSpec {
-    /// Reads the labels. `None` if the service has none of them. The error is a sentence for the client.
-    pub fn read(spec: &ServiceSpec) -> Result<Option<Self>, String> {
+    /// Reads the labels. `None` if the service has none of them.
+    pub fn read(spec: &ServiceSpec) -> Result<Option<Self>, ScaleSpecError> {
         check_names(spec)?;
         let expected = format!("a range such as 2-10, up to {MAX_REPLICAS}");
         let Some((min, max)) = option(spec, "", &expected, range)? else {
@@ -89,35 +145,32 @@ impl ScaleSpec {
             && targets.any(|(measure, cores)| *measure == Measure::Cpu && *cores > max_cores)
     }
 
-    fn check(&self, spec: &ServiceSpec) -> Result<(), String> {
+    fn check(&self, spec: &ServiceSpec) -> Result<(), ScaleSpecError> {
         let (resources, mut ports) = (&spec.task.resources, spec.ports.iter());
         let has_port =
             ports.any(|port| port.mode == PublishMode::Ingress && port.protocol == "tcp");
-        let requirement = if !matches!(spec.mode, Mode::Replicated { .. }) {
-            "a replicated service: remove the label from global services and jobs"
+        if !matches!(spec.mode, Mode::Replicated { .. }) {
+            Err(ScaleSpecError::NotReplicated)
         } else if resources.reserved_cpu_nanos == 0 && resources.reserved_memory_bytes == 0 {
-            "a reservation, to know how many replicas fit: add --reserve-cpu, or resources.reservations in a stack file"
+            Err(ScaleSpecError::NoReservation)
         } else if self.targets.contains(&(Measure::Cpu, 0.0)) {
-            "the CPU of one replica, of which the target is a share: add --reserve-cpu or --limit-cpu"
+            Err(ScaleSpecError::NoCpu)
         } else if self.is_out_of_reach(resources.limit_cpu_nanos) {
-            "a target of at most 90% of the CPU limit, or it would never grow: lower the target, or raise --limit-cpu"
+            Err(ScaleSpecError::TargetOutOfReach)
         } else if self.uses_traffic_metrics() && !has_port {
-            "a TCP ingress port, to count connections or requests: publish one, without mode=host"
+            Err(ScaleSpecError::NoIngressPort)
         } else if self.min == 0 && !self.uses_traffic_metrics() {
-            "a target of connections or requests to come back from 0: set one, or begin the range at 1"
+            Err(ScaleSpecError::ZeroWithoutTraffic)
         } else {
-            return Ok(());
-        };
-        Err(format!("the label {SCALE} needs {requirement}"))
+            Ok(())
+        }
     }
 }
 
-fn check_names(spec: &ServiceSpec) -> Result<(), String> {
+fn check_names(spec: &ServiceSpec) -> Result<(), ScaleSpecError> {
     let mut of_containers = spec.task.container.labels.keys();
     if let Some(label) = of_containers.find(|label| label.starts_with(SCALE)) {
-        return Err(format!(
-            "the label {label} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"
-        ));
+        return Err(ScaleSpecError::OnContainers(label.clone()));
     }
     for suffix in spec
         .labels
@@ -125,21 +178,16 @@ fn check_names(spec: &ServiceSpec) -> Result<(), String> {
         .filter_map(|label| label.strip_prefix(SCALE))
     {
         if !OPTIONS.contains(&suffix) {
-            let known = OPTIONS[1..].join(", ");
-            return Err(format!(
-                "the label {SCALE}{suffix} would have no effect: the options of {SCALE} are {known}"
-            ));
+            return Err(ScaleSpecError::UnknownOption(suffix.to_owned()));
         }
         if !spec.labels.contains_key(SCALE) {
-            return Err(format!(
-                "the label {SCALE}{suffix} needs a range: add a label such as {SCALE}=2-10"
-            ));
+            return Err(ScaleSpecError::MissingRange(suffix.to_owned()));
         }
     }
     Ok(())
 }
 
-fn targets(spec: &ServiceSpec) -> Result<Vec<(Measure, f64)>, String> {
+fn targets(spec: &ServiceSpec) -> Result<Vec<(Measure, f64)>, ScaleSpecError> {
     let connections = option(spec, ".connections", "a number above 0", positive)?;
     let requests = option(spec, ".requests", "a number above 0", positive)?;
     let cpu = option(spec, ".cpu", "a share such as 70%", |text| {
@@ -166,10 +214,14 @@ fn option<T>(
     suffix: &str,
     expected: &str,
     read: impl Fn(&str) -> Option<T>,
-) -> Result<Option<T>, String> {
+) -> Result<Option<T>, ScaleSpecError> {
     let label = format!("{SCALE}{suffix}");
     let read = |text: &String| {
-        read(text).ok_or_else(|| format!("the label {label}={text} must be {expected}"))
+        read(text).ok_or_else(|| ScaleSpecError::InvalidValue {
+            label: label.clone(),
+            value: text.clone(),
+            expected: expected.to_owned(),
+        })
     };
     spec.labels.get(&label).map(read).transpose()
 }

@@ -88,7 +88,7 @@ pub use tasks::eligibility::constraints;
 pub use tasks::eligibility::unfit_for;
 pub use tasks::pending::{Waiting, has_files, with_node_facts};
 pub use tasks::retry::placement_delay;
-pub use tasks::scale_up::ScaleUpSimulation;
+pub use tasks::scale_up::{ReplicaObstacle, ScaleUpSimulation};
 pub use tasks::sockets::{ENGINE_SOCKETS, binds_engine_socket, is_engine_socket, requires_role};
 
 /// The chosen node.

@@ -9,7 +9,7 @@ use flotilla_state::Cluster;
 
 use super::scaled_service::Recommendation;
 use crate::reconcile::scale::{Share, share};
-use crate::scheduler::ScaleUpSimulation;
+use crate::scheduler::{ReplicaObstacle, ScaleUpSimulation};
 use crate::view::{Image, View};
 
 const NO_RESERVE: &str =
@@ -75,7 +75,7 @@ fn share_capacity(
         wanted: recommendation.wanted,
         obstacle: None,
     });
-    let mut shares: Vec<Share<String>> = shares.collect();
+    let mut shares: Vec<Share<ReplicaObstacle>> = shares.collect();
     share(&mut shares, |index| {
         let service = &recommendations[index].service;
         let image = nodes.image_of(service);
@@ -87,7 +87,7 @@ fn share_capacity(
     }
 }
 
-fn describe_limit(share: Share<String>, has_headroom: bool) -> Option<String> {
+fn describe_limit(share: Share<ReplicaObstacle>, has_headroom: bool) -> Option<String> {
     let Share {
         granted,
         wanted,

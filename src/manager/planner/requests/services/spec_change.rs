@@ -88,7 +88,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         let networks = networks_of(&read.task);
         self.check_networks_exist(&networks)?;
         let ports = self.with_routes(self.service_ports(read, before)?, name, &read.entry())?;
-        let scale = ScaleSpec::read(read).map_err(Error::Conflict)?;
+        let scale = ScaleSpec::read(read).map_err(|error| Error::Conflict(error.to_string()))?;
         let scaling = scale.map(|scale| Box::new(Scaling::after(&scale, text, before)));
         let mut spec = completed(text, read, name)?;
         if let Some(scaling) = &scaling {

@@ -7,10 +7,27 @@ use std::sync::Arc;
 
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Attempts, Caller, NodeId, RequestId, ServiceId, Slot, TaskId};
-use flotilla_state::{Cluster, Command, Envelope, TaskStep};
+use flotilla_state::{Cluster, Command, Envelope, Refusal, TaskStep};
 
-use crate::scheduler::{Random, Scheduler, Waiting};
+use crate::scheduler::{Random, Scheduler, Unplaceable, Waiting};
 use crate::view::{Image, View};
+
+/// Why a service cannot have one more replica.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaObstacle {
+    /// The service was removed.
+    #[error("the service is gone")]
+    ServiceGone,
+    /// The scheduler finds no node.
+    #[error("one more would not fit: {0}")]
+    Unplaceable(#[from] Unplaceable),
+    /// The state rejects the reservation, as it does beyond a quota.
+    #[error("one more would not fit: {0}")]
+    Refused(#[from] Refusal),
+    /// The cluster would no longer survive the loss of this node.
+    #[error("one more would leave no failover capacity for {0}")]
+    NoHeadroom(String),
+}
 
 /// The cluster as it would be with more replicas. Its methods take only the observations from their view.
 #[derive(Debug)]
@@ -50,17 +67,15 @@ impl ScaleUpSimulation {
         view: &View<'_>,
         service: ServiceId,
         image: Option<&Image>,
-    ) -> Result<(), String> {
-        let (cluster, mut waiting) = self.with_task(service).ok_or("the service is gone")?;
+    ) -> Result<(), ReplicaObstacle> {
+        let (cluster, mut waiting) = self
+            .with_task(service)
+            .ok_or(ReplicaObstacle::ServiceGone)?;
         // The reserve is checked below, where the node at risk is known.
         waiting.preserves_headroom = false;
-        let next = self.with_place(view, &cluster, &waiting, image);
-        let next = next.map_err(|why| format!("one more would not fit: {why}"))?;
+        let next = self.with_place(view, &cluster, &waiting, image)?;
         if let Some(node) = self.endangered(view, &next) {
-            let node = view.node_name(node);
-            return Err(format!(
-                "one more would leave no failover capacity for {node}"
-            ));
+            return Err(ReplicaObstacle::NoHeadroom(view.node_name(node)));
         }
         self.cluster = next;
         Ok(())
@@ -91,7 +106,7 @@ impl ScaleUpSimulation {
         cluster: &Arc<Cluster>,
         waiting: &Waiting,
         image: Option<&Image>,
-    ) -> Result<Arc<Cluster>, String> {
+    ) -> Result<Arc<Cluster>, ReplicaObstacle> {
         let view = with(view, cluster);
         let random = Random {
             number: 0,
@@ -102,8 +117,8 @@ impl ScaleUpSimulation {
         let placed = self
             .scheduler
             .place_task(&view, waiting, image, by, &random);
-        let (reservation, _) = placed.map_err(|why| why.to_string())?;
-        self.applied(cluster, Command::Reserve(reservation))
+        let (reservation, _) = placed?;
+        Ok(self.applied(cluster, Command::Reserve(reservation))?)
     }
 
     fn with_task(&mut self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
@@ -136,10 +151,10 @@ impl ScaleUpSimulation {
         Some((cluster, waiting))
     }
 
-    fn applied(&self, cluster: &Cluster, command: Command) -> Result<Arc<Cluster>, String> {
+    fn applied(&self, cluster: &Cluster, command: Command) -> Result<Arc<Cluster>, Refusal> {
         let envelope = Envelope::new(self.request(), self.caller.clone(), cluster.now(), command);
         let mut next = cluster.clone();
-        next.apply(envelope).map_err(|why| why.to_string())?;
+        next.apply(envelope)?;
         Ok(Arc::new(next))
     }
 

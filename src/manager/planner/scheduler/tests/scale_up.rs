@@ -35,7 +35,8 @@ fn check(cpus: &[u64], committed: u64, most: u64, words: &str) {
         assert!((0..committed).all(|_| pool.add_committed(view, service, Some(&image))));
         let why = (0..20)
             .find_map(|_| pool.add(view, service, Some(&image)).err())
-            .unwrap();
+            .unwrap()
+            .to_string();
         assert_eq!(pool.placed(service).len() as u64, most, "{cpus:?}: {why}");
         assert!(why.contains(words), "{cpus:?}: {why}");
     });
