@@ -10,6 +10,47 @@ use flotilla_state::{deferred, stray_volumes, superseded, volume_moves};
 use super::View;
 use crate::access::ownership::unrecorded_holders;
 
+/// A volume that keeps a container on its node. Its text is the subject of a sentence such as "… is on that node only".
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PinningVolume {
+    /// A named volume that is not meant to move.
+    #[error("volume {0}")]
+    Named(String),
+    /// An anonymous volume.
+    #[error("an anonymous volume")]
+    Anonymous,
+    /// A volume that does not exist yet.
+    #[error("volume {0}, which is not there yet,")]
+    Missing(String),
+    /// A shared or per-node volume.
+    #[error("volume {0}, which is shared or per-node, is never moved, and its local mount")]
+    OnEveryNode(String),
+    /// A volume of a plugin.
+    #[error("volume {name}, whose driver is {driver},")]
+    Plugin {
+        /// The volume.
+        name: String,
+        /// Its driver.
+        driver: String,
+    },
+    /// A volume that mounts a device or a path of its host.
+    #[error("volume {name}, which is {device} of its host,")]
+    Device {
+        /// The volume.
+        name: String,
+        /// The device or path.
+        device: String,
+    },
+    /// A volume that an unmanaged container mounts.
+    #[error("volume {name}, which the unmanaged container {container} mounts,")]
+    UnmanagedMount {
+        /// The volume.
+        name: String,
+        /// The container's name.
+        container: String,
+    },
+}
+
 /// Returns true if the name is one that engines give to anonymous volumes.
 pub fn is_anonymous(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -76,8 +117,11 @@ pub fn is_volume_everywhere(node: &Node, name: &str) -> bool {
     spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode)
 }
 
-/// Returns the local volumes that must move with a container, or describes one that cannot move.
-pub fn volumes_to_take(view: &View<'_>, placement: &Placement) -> Result<BTreeSet<String>, String> {
+/// Returns the local volumes that must move with a container, or one that cannot move.
+pub fn volumes_to_take(
+    view: &View<'_>,
+    placement: &Placement,
+) -> Result<BTreeSet<String>, PinningVolume> {
     let seen = placement.container;
     let seen = seen.and_then(|id| view.inventory.get(&id));
     let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
@@ -85,7 +129,7 @@ pub fn volumes_to_take(view: &View<'_>, placement: &Placement) -> Result<BTreeSe
     let mut taken = BTreeSet::new();
     for name in named.chain(besides.map(AsRef::as_ref)) {
         if is_anonymous(name) {
-            return Err("an anonymous volume".to_owned());
+            return Err(PinningVolume::Anonymous);
         }
         let spec = volume_spec(view, placement.node, name);
         if spec.is_none_or(|spec| spec.kind() == VolumeKind::OneNode) {
@@ -97,32 +141,39 @@ pub fn volumes_to_take(view: &View<'_>, placement: &Placement) -> Result<BTreeSe
 }
 
 /// Returns why a volume of a node cannot be copied to another one.
-pub fn check_volume_can_leave(view: &View<'_>, node: NodeId, name: &str) -> Result<(), String> {
+pub fn check_volume_can_leave(
+    view: &View<'_>,
+    node: NodeId,
+    name: &str,
+) -> Result<(), PinningVolume> {
     let Some(spec) = volume_spec(view, node, name) else {
-        return Err(format!("volume {name}, which is not there yet,"));
+        return Err(PinningVolume::Missing(name.to_owned()));
     };
     if spec.kind() != VolumeKind::OneNode {
-        return Err(format!(
-            "volume {name}, which is shared or per-node, is never moved, and its local mount"
-        ));
+        return Err(PinningVolume::OnEveryNode(name.to_owned()));
     }
     if spec.driver != LOCAL_DRIVER {
-        let driver = &spec.driver;
-        return Err(format!("volume {name}, whose driver is {driver},"));
+        return Err(PinningVolume::Plugin {
+            name: name.to_owned(),
+            driver: spec.driver,
+        });
     }
     let options = spec.options.unwrap_or_default();
     if let Some(device) = options.get("device") {
-        return Err(format!("volume {name}, which is {device} of its host,"));
+        return Err(PinningVolume::Device {
+            name: name.to_owned(),
+            device: device.clone(),
+        });
     }
     let mounting = view.inventory.mounting(&node, name);
     let mut unmanaged = mounting
         .iter()
         .filter(|one| one.request.is_none() && view.kept(one).is_none());
     match unmanaged.next() {
-        Some(other) => Err(format!(
-            "volume {name}, which the unmanaged container {} mounts,",
-            other.name()
-        )),
+        Some(other) => Err(PinningVolume::UnmanagedMount {
+            name: name.to_owned(),
+            container: other.name().to_string(),
+        }),
         None => Ok(()),
     }
 }
@@ -147,8 +198,8 @@ pub fn replicated(view: &View<'_>, placement: &Placement) -> BTreeSet<String> {
     records.map(|it| it.spec.name.clone()).collect()
 }
 
-/// Describes the first volume that pins a container to its node.
-pub fn pinned_by(view: &View<'_>, placement: &Placement) -> Option<String> {
+/// Returns the first volume that pins a container to its node.
+pub fn pinned_by(view: &View<'_>, placement: &Placement) -> Option<PinningVolume> {
     pinned_by_other(view, placement, &BTreeSet::new())
 }
 
@@ -157,7 +208,7 @@ pub fn pinned_by_other(
     view: &View<'_>,
     placement: &Placement,
     except: &BTreeSet<String>,
-) -> Option<String> {
+) -> Option<PinningVolume> {
     let seen = placement.container;
     let seen = seen.and_then(|id| view.inventory.get(&id));
     // An observed container may have volumes that its create did not name: those of its image or of another
@@ -175,16 +226,16 @@ pub fn pinned_by_other(
                 };
                 let is_pinned = record.location.bound().is_some()
                     || (record.spec.kind() == VolumeKind::OneNode && is_contested());
-                return is_pinned.then(|| format!("volume {name}"));
+                return is_pinned.then(|| PinningVolume::Named(name.to_owned()));
             }
             if is_anonymous(name) {
-                return Some("an anonymous volume".to_owned());
+                return Some(PinningVolume::Anonymous);
             }
             let spec = view.inventory.node(placement.node)?.volumes.spec(name)?;
-            (spec.kind() == VolumeKind::OneNode).then(|| format!("volume {name}"))
+            (spec.kind() == VolumeKind::OneNode).then(|| PinningVolume::Named(name.to_owned()))
         })
         .or_else(|| {
             let is_known = placement.if_lost.has_anonymous_volumes;
-            is_known.then(|| "an anonymous volume".to_owned())
+            is_known.then_some(PinningVolume::Anonymous)
         })
 }

@@ -186,6 +186,16 @@ impl Reason {
     }
 }
 
+impl Refusal {
+    /// Returns the message without "no node fits", for a sentence that already says so.
+    pub(crate) fn reasons(&self) -> String {
+        match self {
+            Self::NoNodeFits(unfit) if !unfit.is_empty() => Grouped(unfit).to_string(),
+            Self::NoNodeFits(_) | Self::NoImage { .. } => self.to_string(),
+        }
+    }
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unfit = match self {

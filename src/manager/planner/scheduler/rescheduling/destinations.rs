@@ -10,7 +10,7 @@ use flotilla_model::{NodeId, PublishedPort};
 use super::{Group, Held};
 use crate::scheduler::explain::dry_run::{Added, AddedByNode};
 use crate::scheduler::nodes::cache::NodeCache;
-use crate::scheduler::{Chosen, Ledger, Request, best_fit};
+use crate::scheduler::{Chosen, Ledger, Refusal, Request, best_fit};
 use crate::view::View;
 
 /// The method for choosing destination nodes.
@@ -22,6 +22,15 @@ pub(super) enum Packing {
     BestFit,
 }
 
+/// Why no node takes a request.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum NoDestination {
+    #[error("no node would be left")]
+    NoOtherNode,
+    #[error(transparent)]
+    Unfit(#[from] Refusal),
+}
+
 /// All nodes but one, with the containers that a plan has assigned to them.
 pub(super) struct Destinations<'a> {
     view: &'a View<'a>,
@@ -31,7 +40,7 @@ pub(super) struct Destinations<'a> {
     /// The nodes, as a request for these ports finds them.
     nodes: Option<(Vec<PublishedPort>, Ledger)>,
     /// The last refused request and the reason, unless a group has been assigned since.
-    refused: Option<(Request, String)>,
+    refused: Option<(Request, Refusal)>,
 }
 
 impl<'a> Destinations<'a> {
@@ -67,7 +76,7 @@ impl<'a> Destinations<'a> {
                 Some(request) => self.choose(cache, &request).map_err(|_| why),
                 None => Err(why),
             })
-            .map_err(|why| group.held(&why))?;
+            .map_err(|why| group.held(&why.to_string()))?;
         let mut added = Added::one(&with_hints, &group.members[0].name);
         added.containers = u32::try_from(group.members.len()).unwrap_or(u32::MAX);
         self.add(chosen.node, added);
@@ -82,22 +91,26 @@ impl<'a> Destinations<'a> {
         self.refused = None;
     }
 
-    fn choose(&mut self, cache: &mut NodeCache, request: &Request) -> Result<Chosen, String> {
+    fn choose(
+        &mut self,
+        cache: &mut NodeCache,
+        request: &Request,
+    ) -> Result<Chosen, NoDestination> {
         if let Some((refused, why)) = &self.refused
             && refused == request
         {
-            return Err(why.clone());
+            return Err(why.clone().into());
         }
         let packing = self.packing;
         let nodes = self.nodes_for(cache, request);
         let chosen = match packing {
-            _ if nodes.nodes().is_empty() => return Err("no node would be left".to_owned()),
+            _ if nodes.nodes().is_empty() => return Err(NoDestination::NoOtherNode),
             Packing::ByStrategy => nodes.choose(request),
             Packing::BestFit => best_fit(request, nodes.nodes()).map(Chosen::of),
         };
         chosen
-            .map_err(|why| why.to_string())
             .inspect_err(|why| self.refused = Some((request.clone(), why.clone())))
+            .map_err(NoDestination::Unfit)
     }
 
     fn nodes_for(&mut self, cache: &mut NodeCache, request: &Request) -> &Ledger {

@@ -11,7 +11,7 @@ use flotilla_state::protection::{self, standby_of};
 use super::{Departure, Group, NodeLossPlan, WithVolumes, Workload};
 use crate::protection::peer_obstacle;
 use crate::scheduler::explain::dry_run::{Added, AddedByNode};
-use crate::scheduler::{Request, Scheduler};
+use crate::scheduler::{Refusal, Request, Scheduler};
 use crate::view::View;
 
 /// Volumes that are promoted together, with their containers.
@@ -177,9 +177,13 @@ impl Scheduler {
             .iter()
             .find(|it| current.is_none() || standby(it) != current);
         let obstacle = apart.map(|name| format!("volume {name} has no copy with the others yet"));
-        let misfit = current.zip(there.err()).map(|(node, why)| {
+        let misfit = current.zip(there.err()).map(|(node, refusal)| {
             peer_obstacle(view, node).unwrap_or_else(|| {
-                format!("the work does not fit on {}: {why}", view.node_name(node))
+                format!(
+                    "the work does not fit on {}: {}",
+                    view.node_name(node),
+                    refusal.reasons()
+                )
             })
         });
         let departure = |member: &Workload| {
@@ -207,7 +211,7 @@ impl Scheduler {
         request: &Request,
         added: &AddedByNode,
         is_allowed: impl Fn(NodeId) -> bool,
-    ) -> Result<NodeId, String> {
+    ) -> Result<NodeId, Refusal> {
         let all = self.nodes.for_request(view, request, None, None);
         let others = all
             .nodes()
@@ -222,11 +226,6 @@ impl Scheduler {
                 .into_iter()
                 .for_each(|it| it.apply(node));
         });
-        let chosen = nodes.choose(request).map(|it| it.node);
-        chosen.map_err(|why| {
-            why.to_string()
-                .trim_start_matches("no node fits: ")
-                .to_owned()
-        })
+        nodes.choose(request).map(|chosen| chosen.node)
     }
 }

@@ -9,8 +9,9 @@ use flotilla_model::{NodeId, Owner, Placement, RequestId};
 use flotilla_state::VOLUME_RECOVERY;
 
 use super::{Departure, Group, Held, NodeLossPlan, Workload};
-use crate::scheduler::{Pin, Request, Scheduler, Unplaceable, pins};
-use crate::view::{View, volumes};
+use crate::scheduler::{Pin, Refusal, Request, Scheduler, Unplaceable, pins};
+use crate::view::View;
+use crate::view::volumes::{self, PinningVolume};
 
 /// How volumes are handled when containers leave a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,6 +47,28 @@ pub struct VolumeDeparture {
     pub names: Vec<String>,
 }
 
+/// Why a requested volume move is not possible.
+#[derive(Debug, thiserror::Error)]
+enum MoveObstacle {
+    #[error("{0} is on that node only")]
+    Pinned(PinningVolume),
+    #[error("{container} would have to move too, and {why}")]
+    ContainerStays { container: String, why: String },
+    #[error("it is not ready")]
+    NodeNotReady,
+    /// There is only one candidate, and the reason already names it.
+    #[error("{}", .0.reasons())]
+    Unfit(Refusal),
+    #[error("task {0} would have to move too: upgrade all managers first")]
+    OldManagers(String),
+    #[error("task {0} would have to move too: wait until its job has finished")]
+    JobTask(String),
+    #[error(
+        "task {0} would have to move too: it belongs to a global service, so it cannot leave its node"
+    )]
+    GlobalTask(String),
+}
+
 impl NodeLossPlan {
     /// Sets how volumes are handled.
     #[must_use]
@@ -71,7 +94,7 @@ impl NodeLossPlan {
         &self,
         view: &View<'_>,
         placement: &Placement,
-    ) -> Result<BTreeSet<String>, String> {
+    ) -> Result<BTreeSet<String>, PinningVolume> {
         match self.volumes {
             WithVolumes::Stay => {
                 volumes::pinned_by(view, placement).map_or(Ok(BTreeSet::new()), Err)
@@ -179,13 +202,12 @@ impl Scheduler {
             return Err(Unplaceable::Conflict("no volume was named".to_owned()));
         };
         let target = view.node_name(*to);
-        let cannot = |why: &str| {
+        let cannot = |why: MoveObstacle| {
             Unplaceable::Conflict(format!("volume {volume} cannot move to {target}: {why}"))
         };
-        let tied = volumes::check_volume_can_leave(view, plan.node, volume).err();
-        if let Some(why) = tied {
-            return Err(cannot(&format!("{why} is on that node only")));
-        }
+        volumes::check_volume_can_leave(view, plan.node, volume)
+            .map_err(MoveObstacle::Pinned)
+            .map_err(cannot)?;
         let groups = self.groups(view, plan, Vec::new());
         let has_it = |group: &Group| group.volumes().contains(volume);
         let group = groups.into_iter().find(has_it);
@@ -199,42 +221,47 @@ impl Scheduler {
         });
         let staying = group.members.iter().find_map(|member| {
             let why = member.stays.as_ref().or(member.lacks.as_ref())?;
-            Some(format!("{} would have to move too, and {why}", member.name))
+            Some(MoveObstacle::ContainerStays {
+                container: member.name.clone(),
+                why: why.clone(),
+            })
         });
         if let Some(why) = staying {
-            return Err(cannot(&why));
+            return Err(cannot(why));
         }
         group.request.image = String::new();
-        self.check_fits(view, &group.request, *to)
-            .map_err(|why| cannot(&why))?;
+        self.check_fits(view, &group.request, *to).map_err(cannot)?;
         let mut leaving = group.with_its_volumes(*to);
         leaving.volumes.insert(volume.clone());
-        check_tasks(view, plan.node, &leaving.volumes).map_err(|why| cannot(&why))?;
+        check_tasks(view, plan.node, &leaving.volumes).map_err(cannot)?;
         Ok(leaving)
     }
 
     /// Returns why one node cannot take a request.
-    fn check_fits(&mut self, view: &View<'_>, request: &Request, to: NodeId) -> Result<(), String> {
+    fn check_fits(
+        &mut self,
+        view: &View<'_>,
+        request: &Request,
+        to: NodeId,
+    ) -> Result<(), MoveObstacle> {
         let nodes = self.nodes.for_request(view, request, None, None);
         let others = nodes.nodes().iter().map(|node| node.node);
         let others: BTreeSet<_> = others.filter(|node| *node != to).collect();
         let mut only = nodes.without(&others).into_owned();
         only.change_all(|node| node.has_image = true);
         if only.nodes().is_empty() {
-            return Err("it is not ready".to_owned());
+            return Err(MoveObstacle::NodeNotReady);
         }
-        only.choose(request).map(drop).map_err(|why| {
-            // There is only one candidate, and the message already names it.
-            let why = why.to_string();
-            why.strip_prefix("no node fits: ")
-                .unwrap_or(&why)
-                .to_owned()
-        })
+        only.choose(request).map(drop).map_err(MoveObstacle::Unfit)
     }
 }
 
 /// Fails if a task mounts one of the volumes, and cannot be replaced on another node.
-fn check_tasks(view: &View<'_>, node: NodeId, volumes: &BTreeSet<String>) -> Result<(), String> {
+fn check_tasks(
+    view: &View<'_>,
+    node: NodeId,
+    volumes: &BTreeSet<String>,
+) -> Result<(), MoveObstacle> {
     let users = view.cluster.placements_on(node);
     for user in users.filter(|it| it.volumes.iter().any(|name| volumes.contains(name))) {
         let Owner::Task { service, .. } = user.owner else {
@@ -244,16 +271,14 @@ fn check_tasks(view: &View<'_>, node: NodeId, volumes: &BTreeSet<String>) -> Res
             .cluster
             .service(service)
             .and_then(|it| it.spec.read().ok());
-        let why = match spec {
-            _ if view.cluster.feature_level() < VOLUME_RECOVERY => "upgrade all managers first",
+        let obstacle = match spec {
+            _ if view.cluster.feature_level() < VOLUME_RECOVERY => MoveObstacle::OldManagers,
             _ if !user.holds_resources => continue,
-            Some(spec) if spec.mode.is_job() => "wait until its job has finished",
-            _ if user.is_of_global_service() => {
-                "it belongs to a global service, so it cannot leave its node"
-            }
+            Some(spec) if spec.mode.is_job() => MoveObstacle::JobTask,
+            _ if user.is_of_global_service() => MoveObstacle::GlobalTask,
             _ => continue,
         };
-        return Err(format!("task {} would have to move too: {why}", user.name));
+        return Err(obstacle(user.name.clone()));
     }
     Ok(())
 }

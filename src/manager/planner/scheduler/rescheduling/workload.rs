@@ -116,7 +116,7 @@ impl Scheduler {
             let is_unseen = observed.is_none() && spec.anonymous_volumes;
             let unseen = || is_unseen.then(|| "an anonymous volume".to_owned());
             let path = || Some(format!("the path {}", stored?.path.as_ref()?));
-            let tied = volumes.as_ref().err().cloned();
+            let tied = volumes.as_ref().err().map(ToString::to_string);
             let written = || {
                 let file = spec
                     .files
