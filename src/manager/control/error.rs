@@ -198,6 +198,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the conflict that a planner has found.
+    pub(crate) fn conflict(reason: impl std::error::Error) -> Self {
+        Self::Conflict(reason.to_string())
+    }
+
     /// Adds an earlier node's failure to this error, so that the message has the reason for each node.
     pub(super) fn after(mut self, earlier: Option<Self>) -> Self {
         if let Self::NetworkCreateFailed { network, why, .. } = &mut self

@@ -74,7 +74,7 @@ pub use policy::{
 };
 pub use port::{PortClaim, PortOrigin, Protocol, PublishedPort};
 pub use protection::{
-    Arrival, BackupDirectory, BackupRepository, Findings, Hold, Protection, Standby,
+    Arrival, BackupDirectory, BackupRepository, Findings, Hold, Protection, Standby, Unprotectable,
 };
 pub use resources::{Resources, Shortfall};
 pub use restarts::Restarts;

@@ -160,18 +160,31 @@ impl Findings {
     }
 }
 
+/// Why a volume cannot have backups or a standby copy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unprotectable {
+    /// The volume of this name is not an ordinary directory of one node.
+    #[error(
+        "volume {0} cannot have backups or a standby copy: that needs the local driver without options, and no label {label}",
+        label = labels::VOLUME
+    )]
+    UnsupportedVolume(String),
+    /// A label has an invalid value. The text is that of [`Options::parse`].
+    #[error("{0}")]
+    InvalidLabel(String),
+}
+
 impl VolumeSpec {
     /// Fails unless the volume is an ordinary directory of one node.
-    pub fn check_protectable(&self) -> Result<(), String> {
-        let has_options = self.options.as_ref().is_some_and(|it| !it.is_empty());
+    pub fn check_protectable(&self) -> Result<(), Unprotectable> {
+        let has_options = self
+            .options
+            .as_ref()
+            .is_some_and(|options| !options.is_empty());
         if self.kind() == VolumeKind::OneNode && self.driver == LOCAL_DRIVER && !has_options {
             return Ok(());
         }
-        Err(format!(
-            "volume {} cannot have backups or a standby copy: that needs the local driver without options, and no label {}",
-            self.name,
-            labels::VOLUME
-        ))
+        Err(Unprotectable::UnsupportedVolume(self.name.clone()))
     }
 
     /// Returns true if it has a label that protects it.
@@ -201,9 +214,9 @@ impl Volume {
     }
 
     /// Returns its options, or why they have no effect.
-    pub fn checked_options(&self) -> Result<Options, String> {
+    pub fn checked_options(&self) -> Result<Options, Unprotectable> {
         self.spec.check_protectable()?;
-        Options::parse(|label| self.option(label))
+        Options::parse(|label| self.option(label)).map_err(Unprotectable::InvalidLabel)
     }
 
     /// Returns the options in effect.

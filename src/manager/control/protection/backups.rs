@@ -66,7 +66,7 @@ impl Protector {
         let target = self
             .core
             .view(|view| request.target(view))
-            .map_err(Error::Conflict)?;
+            .map_err(Error::conflict)?;
         let (this, term) = (Arc::clone(self), self.core.term());
         self.begin_operation(async move {
             let snapshot = this.restore_now(&term, &request, &target, &caller).await?;
@@ -87,7 +87,7 @@ impl Protector {
         let is_manual = request.is_some();
         let shared = term.protection.repository.read().await;
         let (volume, repository) = (record(&self.core.cluster(), name)?, self.open_repository()?);
-        volume.checked_options().map_err(Error::Conflict)?;
+        volume.checked_options().map_err(Error::conflict)?;
         let (node, began) = (primary_of(&self.core.cluster(), &volume)?, clock::now());
         let mut sources = self.core.view(|view| backups::sources(view, &volume));
         if let Some(own) = sources.get_mut(name) {
@@ -295,12 +295,12 @@ impl Protector {
         };
         self.core
             .view(|view| again.target(view))
-            .map_err(Error::Conflict)?;
+            .map_err(Error::conflict)?;
         let owner = self
             .core
             .view(|view| request.owner(view, target, snapshot.time_millis, &labels));
         let on_behalf = Caller {
-            team: owner.map_err(Error::Conflict)?,
+            team: owner.map_err(Error::conflict)?,
             ..caller.clone()
         };
         let spec = self

@@ -78,6 +78,6 @@ impl Protector {
     }
 }
 
-fn not_found(why: String) -> Error {
-    Error::Rejected(ApiError::not_found(why))
+fn not_found(why: names::PathError) -> Error {
+    Error::Rejected(ApiError::not_found(why.to_string()))
 }

@@ -27,7 +27,7 @@ use std::{fmt, io};
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
-use flotilla_model::{Caller, NodeId, RequestId, Volume};
+use flotilla_model::{Caller, NodeId, RequestId, Unprotectable, Volume};
 use flotilla_planner::protection::backups::{is_slow, sources};
 use flotilla_planner::protection::{Statuses, Work, copies, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
@@ -150,7 +150,8 @@ impl Protector {
                 .protection
                 .overrides
                 .retain(|_, value| !value.trim().is_empty());
-            let invalid = |why| Error::Rejected(ApiError::bad_parameter(why));
+            let invalid =
+                |why: Unprotectable| Error::Rejected(ApiError::bad_parameter(why.to_string()));
             let step = ProtectionStep::SetOverrides {
                 changes_fencing: after.checked_options().map_err(invalid)?.has_fencing
                     != before.options().has_fencing,

@@ -44,7 +44,7 @@ impl Protector {
         let location = self
             .core
             .view(|view| backups::parse_location(view, text, keys, request.region.as_deref()));
-        let mut location = location.map_err(invalid)?;
+        let mut location = location.map_err(|error| invalid(error.to_string()))?;
         if let Location::S3(bucket) = &mut location {
             bucket.proxy = options.proxy.as_ref().map(|url| Proxy {
                 url: Secret(url.trim().to_owned()),
@@ -124,7 +124,7 @@ impl Protector {
     /// Returns the node for a job that needs only the repository.
     pub(super) fn node_for(&self, location: &Location) -> Result<NodeId, Error> {
         node_of(location).map_or_else(
-            || self.core.view(backups::any_node).map_err(Error::Conflict),
+            || self.core.view(backups::any_node).map_err(Error::conflict),
             Ok,
         )
     }

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::check_local_name;
 use api_compat::volumes::protection::{BackupSchedule, Options};
-use flotilla_model::{Findings, NodeId, TeamName, Volume, VolumeSpec};
+use flotilla_model::{Findings, NodeId, TeamName, Unprotectable, Volume, VolumeSpec};
 use flotilla_protocol::agent::{Kind, Secret};
 use flotilla_protocol::keeper::{
     Bucket, Consistency, Creation, Location, Retention, Snapshot, Source,
@@ -148,6 +149,23 @@ const fn retention([last, hourly, daily, weekly, monthly, yearly]: [u16; 6]) -> 
     }
 }
 
+/// An invalid location of a backup repository.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LocationError {
+    /// It has neither of the two forms.
+    #[error("invalid repository {0:?}: expected s3:https://HOST/BUCKET/PREFIX or NODE:/PATH")]
+    Malformed(String),
+    /// Its node is unknown.
+    #[error("No such node: {0}")]
+    NoSuchNode(String),
+    /// Its URL has another scheme, or contains credentials.
+    #[error("an S3 address begins with https:// or http://, and has no credentials")]
+    S3Address,
+    /// The request has no access key.
+    #[error("S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")]
+    NoCredentials,
+}
+
 /// Parses `s3:[http[s]://]HOST/BUCKET[/PREFIX]`, `s3:[http[s]://]BUCKET.HOST[/PREFIX]` or
 /// `NODE:/PATH`. `keys` are the access key's ID and its secret.
 pub fn parse_location(
@@ -155,10 +173,8 @@ pub fn parse_location(
     text: &str,
     keys: Option<(&str, &str)>,
     region: Option<&str>,
-) -> Result<Location, String> {
-    let invalid = || {
-        format!("invalid repository {text:?}: expected s3:https://HOST/BUCKET/PREFIX or NODE:/PATH")
-    };
+) -> Result<Location, LocationError> {
+    let invalid = || LocationError::Malformed(text.to_owned());
     let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
     if !kind.eq_ignore_ascii_case("s3") {
         let is_plain = rest.starts_with('/') && !rest.starts_with("//") && rest.len() > 1;
@@ -167,7 +183,7 @@ pub fn parse_location(
             .ok_or_else(invalid)?;
         let node = view.inventory.node_by_reference(kind);
         let node = node
-            .ok_or_else(|| format!("No such node: {kind}"))?
+            .ok_or_else(|| LocationError::NoSuchNode(kind.to_owned()))?
             .info
             .id
             .to_string();
@@ -187,12 +203,10 @@ pub fn parse_location(
         .or(host.contains('.').then_some(""))
         .ok_or_else(invalid)?;
     if !matches!(&*scheme, "http" | "https") || host.contains('@') {
-        return Err(
-            "an S3 address begins with https:// or http://, and has no credentials".to_owned(),
-        );
+        return Err(LocationError::S3Address);
     }
-    let missing = "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-    let (access_key, secret_key) = keys.ok_or(missing)?;
+
+    let (access_key, secret_key) = keys.ok_or(LocationError::NoCredentials)?;
     let (host, region) = host_and_region(host, region);
     Ok(Location::S3(Bucket {
         endpoint: format!("{scheme}://{host}"),
@@ -237,8 +251,13 @@ pub fn creation(view: &View<'_>, is_requested: Option<bool>) -> Creation {
     }
 }
 
+/// No node can run a keeper.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("no node is up that can copy volumes")]
+pub struct NoCapableNode;
+
 /// Returns a node for a job that can run anywhere. One that has a keeper is best.
-pub fn any_node(view: &View<'_>) -> Result<NodeId, String> {
+pub fn any_node(view: &View<'_>) -> Result<NodeId, NoCapableNode> {
     let nodes = view
         .inventory
         .nodes_by_name()
@@ -258,7 +277,7 @@ pub fn any_node(view: &View<'_>) -> Result<NodeId, String> {
                 .is_empty(),
         )
     });
-    best.ok_or_else(|| "no node is up that can copy volumes".to_owned())
+    best.ok_or(NoCapableNode)
 }
 
 /// A request to restore a snapshot.
@@ -287,13 +306,59 @@ pub struct Target {
     pub overwrite: bool,
 }
 
+/// Why a snapshot cannot be restored as requested.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    /// A name matches different volumes on several nodes.
+    #[error(transparent)]
+    AmbiguousName(ApiError),
+    /// The target's name is invalid.
+    #[error(transparent)]
+    InvalidName(ApiError),
+    /// The target is not an ordinary volume.
+    #[error(transparent)]
+    Unprotectable(#[from] Unprotectable),
+    /// The target exists, and the request does not allow replacing its data.
+    #[error("volume {0} exists: --overwrite replaces its data")]
+    Exists(String),
+    /// The target exists, but not on the requested node.
+    #[error("volume {name} is on node {node}")]
+    OnOtherNode {
+        /// The volume.
+        name: String,
+        /// Its node.
+        node: String,
+    },
+    /// No node can restore it.
+    #[error(transparent)]
+    NoNode(#[from] NoCapableNode),
+    /// The node has an outdated volume with the target's name.
+    #[error("node {node} still has an earlier volume {name}: choose another --node")]
+    EarlierVolume {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: String,
+    },
+    /// The data would go to another team.
+    #[error(
+        "volume {name} belongs to team {team}, and the snapshot does not: restore it --to another name"
+    )]
+    OtherTeam {
+        /// The volume.
+        name: String,
+        /// Its owner.
+        team: TeamName,
+    },
+}
+
 impl Restore {
     /// Chooses the target. By default it is a new volume, which has the original name if that is free.
-    pub fn target(&self, view: &View<'_>) -> Result<Target, String> {
+    pub fn target(&self, view: &View<'_>) -> Result<Target, RestoreError> {
         let node_of = |name: &str| {
             find(view, name)
                 .one(view, name)
-                .map_err(|it| it.error.message)
+                .map_err(|ambiguous| RestoreError::AmbiguousName(ambiguous.error))
         };
         let source = node_of(&self.volume)?;
         let name = match &self.to {
@@ -305,19 +370,18 @@ impl Restore {
                 view.now.strftime("%Y%m%d-%H%M%S")
             ),
         };
-        check_local_name(&name).map_err(|it| it.message)?;
+        check_local_name(&name).map_err(RestoreError::InvalidName)?;
         let (existing, record) = (node_of(&name)?, view.cluster.volume(&name));
-        record.map_or(Ok(()), |it| it.spec.check_protectable())?;
+        record.map_or(Ok(()), |record| record.spec.check_protectable())?;
         if existing.is_some() && !self.overwrite {
-            return Err(format!(
-                "volume {name} exists: --overwrite replaces its data"
-            ));
+            return Err(RestoreError::Exists(name));
         }
         if let Some((own, _)) = existing
             .zip(self.node)
             .filter(|(own, wanted)| own != wanted)
         {
-            return Err(format!("volume {name} is on node {}", view.node_name(own)));
+            let node = view.node_name(own);
+            return Err(RestoreError::OnOtherNode { name, node });
         }
         let node = existing
             .or(self.node)
@@ -325,9 +389,7 @@ impl Restore {
         let node = node.map_or_else(|| any_node(view), Ok)?;
         if existing.is_none() && volumes::has_any_volume(view, node, &name) {
             let node = view.node_name(node);
-            return Err(format!(
-                "node {node} still has an earlier volume {name}: choose another --node"
-            ));
+            return Err(RestoreError::EarlierVolume { name, node });
         }
         let overwrite = existing.is_some();
         Ok(Target {
@@ -345,7 +407,7 @@ impl Restore {
         target: &Target,
         snapshot_millis: i64,
         labels: &BTreeMap<String, String>,
-    ) -> Result<Option<TeamName>, String> {
+    ) -> Result<Option<TeamName>, RestoreError> {
         let source = view.cluster.volume(&self.volume);
         let recorded = || {
             let team = labels.get(labels::TEAM)?.parse().ok()?;
@@ -361,10 +423,12 @@ impl Restore {
         };
         let is_deliberate = target.overwrite && target.name != self.volume;
         match &existing.team {
-            Some(team) if existing.team != owner && !is_deliberate => Err(format!(
-                "volume {} belongs to team {team}, and the snapshot does not: restore it --to another name",
-                target.name
-            )),
+            Some(team) if existing.team != owner && !is_deliberate => {
+                Err(RestoreError::OtherTeam {
+                    name: target.name.clone(),
+                    team: team.clone(),
+                })
+            }
             team => Ok(team.clone()),
         }
     }

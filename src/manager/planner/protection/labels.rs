@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use api_compat::extensions::labels::{PREFIX, PROTECTION};
 use api_compat::volumes::protection::Options;
-use flotilla_model::Volume;
+use flotilla_model::{Unprotectable, Volume};
 use flotilla_state::protection::ProtectionStep;
 use flotilla_state::{Cluster, VOLUME_RECOVERY};
 
@@ -38,11 +38,12 @@ pub fn warnings(cluster: &Cluster, name: &str, given: &BTreeMap<String, String>)
     let volume = cluster.volume(name);
     let options = match volume {
         Some(volume) => with(volume, &own).checked_options(),
-        None => Options::parse(|label| own.get(label).map(String::as_str)),
+        None => Options::parse(|label| own.get(label).map(String::as_str))
+            .map_err(Unprotectable::InvalidLabel),
     };
     let mut all = match options {
         Ok(options) => Vec::from_iter(options.conflicts().into_iter().map(str::to_owned)),
-        Err(why) => vec![why],
+        Err(why) => vec![why.to_string()],
     };
     for (label, value) in volume.iter().flat_map(|it| &it.protection.overrides) {
         if own.get(label).is_some_and(|it| it != value) {

@@ -11,6 +11,25 @@ use flotilla_state::{Cluster, uploads};
 /// Data directories by the names of their volumes.
 pub type Directories = BTreeMap<String, Origin>;
 
+/// A path that does not identify one data directory.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PathError {
+    /// No data directory matches it.
+    #[error("no data directory is known at {0}")]
+    Unknown(String),
+    /// Several match it, or the only match is a guess.
+    #[error(
+        "{reference} does not identify a data directory: use {}",
+        .candidates.join(" or ")
+    )]
+    Ambiguous {
+        /// The path.
+        reference: String,
+        /// An unambiguous reference for each match.
+        candidates: Vec<String>,
+    },
+}
+
 /// Returns the data directories that the cluster knows, including those whose data is lost.
 pub fn recorded(cluster: &Cluster) -> Directories {
     let all = uploads::data_volumes(cluster);
@@ -38,7 +57,7 @@ pub fn is_path(reference: &str) -> bool {
 
 /// Returns the volume of the data directory at this path. That may be in another checkout of its project. With
 /// `may_guess`, the checkout's directory need not be named after the project.
-pub fn resolve(all: &Directories, reference: &str, may_guess: bool) -> Result<String, String> {
+pub fn resolve(all: &Directories, reference: &str, may_guess: bool) -> Result<String, PathError> {
     let matching = |is_match: &dyn Fn(&Origin) -> bool| {
         Vec::from_iter(all.iter().filter(|(_, origin)| is_match(origin)))
     };
@@ -50,7 +69,7 @@ pub fn resolve(all: &Directories, reference: &str, may_guess: bool) -> Result<St
         .into_iter()
         .find(|it| !it.is_empty());
     match (found.unwrap_or(&same_path).as_slice(), found) {
-        ([], _) => Err(format!("no data directory is known at {reference}")),
+        ([], _) => Err(PathError::Unknown(reference.to_owned())),
         ([(volume, _)], found) if found.is_some() || may_guess => Ok((*volume).clone()),
         (several, found) => {
             // Directories of different teams, or of one path in several projects, have the same reference.
@@ -58,10 +77,10 @@ pub fn resolve(all: &Directories, reference: &str, may_guess: bool) -> Result<St
                 Some(_) => (*volume).clone(),
                 None => reference_to(origin),
             };
-            let names = Vec::from_iter(several.iter().map(name)).join(" or ");
-            Err(format!(
-                "{reference} does not identify a data directory: use {names}"
-            ))
+            Err(PathError::Ambiguous {
+                reference: reference.to_owned(),
+                candidates: several.iter().map(name).collect(),
+            })
         }
     }
 }
@@ -111,7 +130,7 @@ mod tests {
             let found = resolve(&all.clone().into(), reference, may_guess);
             let is_expected = match (&found, expected) {
                 (Ok(found), Ok(expected)) => found == expected,
-                (Err(why), Err(expected)) => why.contains(expected),
+                (Err(why), Err(expected)) => why.to_string().contains(expected),
                 _ => false,
             };
             assert!(is_path(reference) && is_expected, "{reference}: {found:?}");

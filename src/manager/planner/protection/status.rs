@@ -76,11 +76,11 @@ pub fn silent_keepers(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> 
 
 fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String> {
     if let Some(Err(why)) = whereabouts::find(view, statuses, volume) {
-        return vec![why];
+        return vec![why.to_string()];
     }
     let options = match volume.checked_options() {
         Ok(options) => options,
-        Err(why) => return Vec::from_iter(volume.is_protected().then_some(why)),
+        Err(why) => return Vec::from_iter(volume.is_protected().then(|| why.to_string())),
     };
     let (node, standby) = (
         volume.primary(),

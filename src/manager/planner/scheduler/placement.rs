@@ -265,7 +265,8 @@ impl Scheduler {
         random: &Random<'_>,
     ) -> Result<Request, Unplaceable> {
         for volume in &input.wanted.volumes {
-            check_uncontested(view, &volume.name).map_err(Unplaceable::Conflict)?;
+            check_uncontested(view, &volume.name)
+                .map_err(|error| Unplaceable::Conflict(error.to_string()))?;
         }
         let strategy = input.strategy.unwrap_or(view.policy().strategy);
         let replaced = view.replaced(input);

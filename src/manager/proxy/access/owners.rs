@@ -103,7 +103,7 @@ async fn check_create(proxy: &Proxy, exchange: &mut Exchange) -> Result<(), ApiE
         let checked = proxy
             .manager
             .view(|view| ownership::check_uncontested(view, name));
-        checked.map_err(ApiError::conflict)?;
+        checked.map_err(|error| ApiError::conflict(error.to_string()))?;
     }
     *exchange.request.body_mut() = full(body);
     Ok(())

@@ -24,8 +24,10 @@ pub use self::containers::{
 };
 pub use self::networks::{joinable_networks, may_join, network, network_lists};
 pub(crate) use self::volumes::unrecorded_holders;
+pub use self::volumes::{
+    ContestedVolume, check_uncontested, check_volume, owns_volume, volume_lists,
+};
 pub(super) use self::volumes::{anonymous_volumes, owns_recorded_volume};
-pub use self::volumes::{check_uncontested, check_volume, owns_volume, volume_lists};
 use super::images;
 use crate::requests::containers::lookup::resolve;
 use crate::view::{View, called};

@@ -108,15 +108,20 @@ pub(crate) fn unrecorded_holders(view: &View<'_>, record: &Volume) -> Vec<NodeId
         .collect()
 }
 
+/// The name of a team's volume, under which a node has other data.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a team has created volume {0}, and a node has another volume of that name: an admin must decide whose \
+     data that is, with `flotilla owner set TEAM volume/{0}` or `flotilla owner unset volume/{0}`"
+)]
+pub struct ContestedVolume(String);
+
 /// Fails if a team has the name of a volume, and a node has other data under that name. Using the volume would give
 /// that data to the team.
-pub fn check_uncontested(view: &View<'_>, name: &str) -> Result<(), String> {
+pub fn check_uncontested(view: &View<'_>, name: &str) -> Result<(), ContestedVolume> {
     let record = view.cluster.volume(name);
     match record.filter(|it| it.team.is_some() && !unrecorded_holders(view, it).is_empty()) {
-        Some(_) => Err(format!(
-            "a team has created volume {name}, and a node has another volume of that name: an admin must decide whose \
-             data that is, with `flotilla owner set TEAM volume/{name}` or `flotilla owner unset volume/{name}`"
-        )),
+        Some(_) => Err(ContestedVolume(name.to_owned())),
         None => Ok(()),
     }
 }
@@ -128,7 +133,7 @@ pub fn check_volume(view: &View<'_>, team: &Team, name: &str) -> Result<(), ApiE
     }
     check_name(team, name)?;
     if view.cluster.owner_of(&Object::Volume(name.to_owned())) == Some(&team.name) {
-        check_uncontested(view, name).map_err(ApiError::conflict)?;
+        check_uncontested(view, name).map_err(|error| ApiError::conflict(error.to_string()))?;
     }
     if volume_exists(view, name) {
         let remedy = "it has another owner, so use another name";

@@ -85,7 +85,8 @@ fn spec(
     };
     check_driver(view, &spec)?;
     if spec.has_protection_labels() {
-        spec.check_protectable().map_err(ApiError::bad_parameter)?;
+        spec.check_protectable()
+            .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     }
     Ok(spec)
 }
