@@ -24,7 +24,7 @@ const RETENTION: Duration = Duration::from_hours(1);
 type Done = (Vec<Snapshot>, Option<String>);
 
 /// The results by ID, each with its time. `None` while an operation runs.
-pub(super) type Operations = Mutex<BTreeMap<String, Option<(Instant, Result<Done, String>)>>>;
+pub(super) type Operations = Mutex<BTreeMap<String, Option<(Instant, Result<Done, Arc<Error>>)>>>;
 
 impl Protector {
     /// Waits a while for an operation. Fails if it has failed.
@@ -41,9 +41,9 @@ impl Protector {
             .filter(|_| !term.log.is_over());
         let result = result.ok_or_else(|| Error::Rejected(ApiError::not_found(unknown)))?;
         let done = result
-            .map(|(_, it)| it)
+            .map(|(_, outcome)| outcome)
             .transpose()
-            .map_err(Error::Conflict)?;
+            .map_err(Error::conflict)?;
         let is_done = done.is_some();
         let (snapshots, restored_to) = done.unwrap_or_default();
         Ok(VolumeJob {
@@ -74,7 +74,7 @@ impl Protector {
         term.tasks.spawn_until_stopped(
             tracing::info_span!(parent: None, "volume job"),
             async move {
-                let result = Box::pin(work).await.map_err(|error| error.to_string());
+                let result = Box::pin(work).await.map_err(Arc::new);
                 own.protection
                     .operations
                     .lock()

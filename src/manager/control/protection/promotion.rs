@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use flotilla_model::admin_api::{PromoteOptions, Promotion};
 use flotilla_model::{Caller, Hold, NodeId, RequestId, Volume};
-use flotilla_planner::protection::{Statuses, failover, whereabouts};
+use flotilla_planner::protection::failover::{self, PromotionObstacle};
+use flotilla_planner::protection::{Statuses, whereabouts};
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, StandbyGroup};
 use flotilla_planner::view::View;
 use flotilla_protocol::lease::{LEASE, MARGIN};
@@ -61,7 +62,7 @@ impl Protector {
             failover::check_needed(view, statuses, &volume)?;
             failover::usable_copy(view, statuses, &volume)
         })
-        .map_err(Error::Conflict)?;
+        .map_err(Error::conflict)?;
         let mut candidate = self.candidate(&term, name).await?;
         candidate.may_be_damaged = options.force;
         if options.request.dry_run {
@@ -95,13 +96,13 @@ impl Protector {
         };
         self.core
             .view(|view| whereabouts::check_no_original(view, name))
-            .map_err(Error::Conflict)?;
+            .map_err(Error::conflict)?;
         if !options.force {
             self.with_statuses(term, |view, statuses| {
                 whereabouts::check_all_copies_known(view, statuses, name)
             })
-            .and_then(|()| failover::check_copy_intact(name, &copy))
-            .map_err(Error::Conflict)?;
+            .map_err(Error::conflict)?;
+            failover::check_copy_intact(name, &copy).map_err(Error::conflict)?;
         }
         let (now, age) = (clock::now(), copy.age.unwrap_or_default());
         if !options.request.dry_run {
@@ -136,12 +137,7 @@ impl Protector {
             return Ok(());
         }
         self.check_all(term, &candidate, |view, statuses, volume| {
-            let why = || {
-                format!(
-                    "it fails over with volume {}, which waits",
-                    volume.spec.name
-                )
-            };
+            let why = || PromotionObstacle::GroupWaits(volume.spec.name.clone());
             failover::is_due(view, statuses, volume)
                 .then_some(())
                 .ok_or_else(why)
@@ -199,11 +195,11 @@ impl Protector {
         &self,
         term: &Term,
         candidate: &Candidate,
-        check: impl Fn(&View<'_>, &Statuses, &Volume) -> Result<T, String>,
+        check: impl Fn(&View<'_>, &Statuses, &Volume) -> Result<T, PromotionObstacle>,
     ) -> Result<Vec<T>, Error> {
         self.with_statuses(term, |view, statuses| {
             let one = |name: &String| {
-                check(view, statuses, &*record(view.cluster, name)?).map_err(Error::Conflict)
+                check(view, statuses, &*record(view.cluster, name)?).map_err(Error::conflict)
             };
             candidate.group.volumes.iter().map(one).collect()
         })
@@ -269,14 +265,13 @@ impl Protector {
         let deadline = clock::deadline(FENCE_TIMEOUT);
         let is_ready = |view: &View<'_>, statuses: &Statuses, volume: &Volume| {
             let from = view.node_name(candidate.from);
-            match failover::is_ready(view, statuses, volume, seal) {
-                _ if because == MoveReason::Lost && view.is_up(candidate.from) => {
-                    Err(format!("node {from} is back"))
-                }
-                false if clock::instant() >= deadline => Err(format!(
-                    "the standby has not confirmed that node {from} is fenced"
-                )),
-                is_ready => Ok(is_ready),
+            let is_ready = failover::is_ready(view, statuses, volume, seal);
+            if because == MoveReason::Lost && view.is_up(candidate.from) {
+                Err(PromotionObstacle::PrimaryReturned(from))
+            } else if !is_ready && clock::instant() >= deadline {
+                Err(PromotionObstacle::FenceUnconfirmed(from))
+            } else {
+                Ok(is_ready)
             }
         };
         while self.check_all(term, candidate, is_ready)?.contains(&false) {

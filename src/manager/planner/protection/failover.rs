@@ -12,6 +12,76 @@ use flotilla_protocol::lease::SILENCE;
 use super::{Statuses, copy_of, primary_status};
 use crate::view::View;
 
+/// Why a volume's standby copy is not promoted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PromotionObstacle {
+    /// The volume has no standby.
+    #[error("volume {0} has no standby copy")]
+    NoStandby(String),
+    /// The standby has not reported the copy.
+    #[error("node {standby}, the standby of volume {name}, does not respond")]
+    StandbySilent {
+        /// The volume.
+        name: String,
+        /// The node with its copy.
+        standby: String,
+    },
+    /// The copy has never been complete.
+    #[error("the first copy of volume {name} on node {standby} is not complete")]
+    Incomplete {
+        /// The volume.
+        name: String,
+        /// The node with its copy.
+        standby: String,
+    },
+    /// Nothing stops the writers on the volume's node.
+    #[error(
+        "node {primary} may still write to volume {name}, because it is not fenced: if {primary} is off, run `flotilla node \
+         confirm-lost {primary}`"
+    )]
+    NotFenced {
+        /// The volume.
+        name: String,
+        /// Its node.
+        primary: String,
+    },
+    /// The standby has found damage in the copy.
+    #[error(
+        "the standby copy of volume {name} is damaged ({damage}): restore a backup, or accept that with `flotilla volume \
+         promote {name} --force`"
+    )]
+    Damaged {
+        /// The volume.
+        name: String,
+        /// The keeper's report.
+        damage: String,
+    },
+    /// The volume can be moved instead.
+    #[error(
+        "volume {name} is available on node {primary}: `flotilla volume move {name} {standby}` loses no data"
+    )]
+    PrimaryAvailable {
+        /// The volume.
+        name: String,
+        /// Its node.
+        primary: String,
+        /// The node with its copy.
+        standby: String,
+    },
+    /// The copy of this volume lacks more writes than its options allow.
+    #[error("the copy of volume {0} is older than max-loss")]
+    TooOld(String),
+    /// This volume of the same group is not due.
+    #[error("it fails over with volume {0}, which waits")]
+    GroupWaits(String),
+    /// This lost node has returned.
+    #[error("node {0} is back")]
+    PrimaryReturned(String),
+    /// The standby has not reported in time that this node's lease has expired.
+    #[error("the standby has not confirmed that node {0} is fenced")]
+    FenceUnconfirmed(String),
+}
+
 /// Returns true if a volume should continue on its copy without an operator.
 pub fn is_due(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> bool {
     let is_lost = volume.primary().and_then(|node| view.lost_in(node)) == Some(Duration::ZERO);
@@ -28,10 +98,10 @@ pub(super) fn why_not_automatic(
     let command = format!("`flotilla volume promote {name}` continues on its copy");
     let copy = match usable_copy(view, statuses, volume) {
         Ok(copy) => copy,
-        Err(why) => return Some(why),
+        Err(why) => return Some(why.to_string()),
     };
     if let Err(why) = check_intact(statuses, volume) {
-        return Some(why);
+        return Some(why.to_string());
     }
     match volume.options().max_loss {
         None => Some(format!("it waits for its node; {command}")),
@@ -45,16 +115,16 @@ pub(super) fn why_not_automatic(
 }
 
 /// Returns why the copy of a volume would not be promoted automatically if its node were lost now.
-pub fn why_not_if_lost(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<String> {
+pub fn why_not_if_lost(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Option<PromotionObstacle> {
     let limit = volume.options().max_loss?;
     let copy = check_intact(statuses, volume).and_then(|()| usable_copy(view, statuses, volume));
     match copy {
-        Ok(copy) => (loss(view, volume, &copy) > limit).then(|| {
-            format!(
-                "the copy of volume {} is older than max-loss",
-                volume.spec.name
-            )
-        }),
+        Ok(copy) => (loss(view, volume, &copy) > limit)
+            .then(|| PromotionObstacle::TooOld(volume.spec.name.clone())),
         Err(why) => Some(why),
     }
 }
@@ -91,49 +161,55 @@ pub fn usable_copy(
     view: &View<'_>,
     statuses: &Statuses,
     volume: &Volume,
-) -> Result<CopyStatus, String> {
+) -> Result<CopyStatus, PromotionObstacle> {
     let name = &volume.spec.name;
     let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
-        return Err(format!("volume {name} has no standby copy"));
+        return Err(PromotionObstacle::NoStandby(name.clone()));
     };
     let (from, to) = (view.node_name(node), view.node_name(standby.node));
     let Some(copy) = copy_of(statuses, volume) else {
-        return Err(format!(
-            "node {to}, the standby of volume {name}, does not respond"
-        ));
+        return Err(PromotionObstacle::StandbySilent {
+            name: name.clone(),
+            standby: to,
+        });
     };
     if copy.age.is_none() {
-        return Err(format!(
-            "the first copy of volume {name} on node {to} is not complete"
-        ));
+        return Err(PromotionObstacle::Incomplete {
+            name: name.clone(),
+            standby: to,
+        });
     }
     if can_be_fenced(volume, &copy) || is_off(view, volume) || view.is_up(node) {
         return Ok(copy);
     }
-    Err(format!(
-        "node {from} may still write to volume {name}, because it is not fenced: if {from} is off, run `flotilla node \
-         confirm-lost {from}`"
-    ))
+    Err(PromotionObstacle::NotFenced {
+        name: name.clone(),
+        primary: from,
+    })
 }
 
 /// Fails if the standby has found damage in a volume's copy.
-pub fn check_intact(statuses: &Statuses, volume: &Volume) -> Result<(), String> {
+pub fn check_intact(statuses: &Statuses, volume: &Volume) -> Result<(), PromotionObstacle> {
     copy_of(statuses, volume).map_or(Ok(()), |it| check_copy_intact(&volume.spec.name, &it))
 }
 
 /// The same for any copy of the volume with this name.
-pub fn check_copy_intact(name: &str, copy: &CopyStatus) -> Result<(), String> {
+pub fn check_copy_intact(name: &str, copy: &CopyStatus) -> Result<(), PromotionObstacle> {
     match &copy.damage {
         None => Ok(()),
-        Some(why) => Err(format!(
-            "the standby copy of volume {name} is damaged ({why}): restore a backup, or accept that with `flotilla volume \
-             promote {name} --force`"
-        )),
+        Some(damage) => Err(PromotionObstacle::Damaged {
+            name: name.to_owned(),
+            damage: damage.clone(),
+        }),
     }
 }
 
 /// Fails if an operator should move the volume instead, which loses nothing.
-pub fn check_needed(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Result<(), String> {
+pub fn check_needed(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Result<(), PromotionObstacle> {
     let name = &volume.spec.name;
     let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
         return Ok(());
@@ -142,11 +218,11 @@ pub fn check_needed(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Re
     if !view.is_up(node) || primary.is_some_and(|it| it.error.is_some()) {
         return Ok(());
     }
-    Err(format!(
-        "volume {name} is available on node {}: `flotilla volume move {name} {}` loses no data",
-        view.node_name(node),
-        view.node_name(standby.node)
-    ))
+    Err(PromotionObstacle::PrimaryAvailable {
+        name: name.clone(),
+        primary: view.node_name(node),
+        standby: view.node_name(standby.node),
+    })
 }
 
 /// Returns true once a copy with this seal may be promoted.

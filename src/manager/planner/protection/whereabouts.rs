@@ -7,6 +7,7 @@
 
 use flotilla_model::{Hold, NodeId, Volume};
 use flotilla_protocol::keeper::CopyStatus;
+use flotilla_state::Refusal;
 use flotilla_state::superseded::is_superseded_volume;
 use flotilla_state::volume_holds::{self, Whereabouts};
 
@@ -14,12 +15,103 @@ use super::{Statuses, copies, has_keeper};
 use crate::requests::volumes::lookup::Found;
 use crate::view::{View, volumes};
 
+/// Why it is not known where a volume's current data is.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Uncertainty {
+    /// The volume is lost, and no node has one of its name.
+    #[error(transparent)]
+    Held(Refusal),
+    /// A node has a volume of that name, which is not known to be the original.
+    #[error(
+        "node {node} has a volume {name}, which may be incomplete or another one. Check its data, and then continue with it \
+         (`docker volume create {node}/{name}`) or delete it (`docker volume rm {node}/{name}`)"
+    )]
+    Unrecognised {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: String,
+    },
+    /// The volume's former node has it again, and its keeper has not inspected it.
+    #[error(
+        "node {node} has it again, but its keeper has not checked the directory yet. `docker volume create {node}/{name}` \
+         continues without that check"
+    )]
+    Unchecked {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: String,
+    },
+    /// The original is in doubt, and a node still has a standby copy.
+    #[error(
+        "{cause}. {condition}, `flotilla volume promote {name}` continues on the copy that node {node} still has"
+    )]
+    CopyRemains {
+        /// What is known about the original.
+        #[source]
+        cause: Box<Self>,
+        /// When the copy can be promoted, as the beginning of a sentence.
+        condition: &'static str,
+        /// The volume.
+        name: String,
+        /// The node with the copy.
+        node: String,
+    },
+    /// A node that may have a newer standby copy is silent.
+    #[error(
+        "node {node} has not reported its copies, and may have a newer one of volume {name}: wait for it, or use --force"
+    )]
+    CopiesUnreported {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: String,
+    },
+    /// The managers were restored, and the nodes have not confirmed its location.
+    #[error("the managers were restored, and it may have moved since their backup: {0}")]
+    ManagersRestored(#[source] Box<Self>),
+    /// This node has not listed its volumes.
+    #[error("node {0} has not reported yet. If it is off, run `flotilla node confirm-lost {0}`")]
+    NodeSilent(String),
+    /// The keeper on this node has not reported on the volume.
+    #[error("the keeper on node {0} has not reported yet")]
+    KeeperSilent(String),
+    /// A standby has newer data than any node of the cluster.
+    #[error(
+        "node {standby} has a newer copy from a node that is not in the cluster. Add that node, or continue with \
+         the older data: `docker volume create {node}/{name}`"
+    )]
+    ForeignCopy {
+        /// The volume.
+        name: String,
+        /// The node with the older data.
+        node: String,
+        /// The node with its copy.
+        standby: String,
+    },
+    /// No node has it, and none is recorded.
+    #[error("it is on no node")]
+    Nowhere,
+    /// Several nodes may have the newest data.
+    #[error(
+        "it exists on {}. Compare the data, and choose the current one with `docker volume create NODE/{name}`",
+        .nodes.join(" and ")
+    )]
+    SeveralNodes {
+        /// The volume.
+        name: String,
+        /// The nodes.
+        nodes: Vec<String>,
+    },
+}
+
 /// Returns where a volume's data is, or why that is not known. `None` if the volume is not held.
 pub fn find(
     view: &View<'_>,
     statuses: &Statuses,
     volume: &Volume,
-) -> Option<Result<Whereabouts, String>> {
+) -> Option<Result<Whereabouts, Uncertainty>> {
     let name = &volume.spec.name;
     Some(match volume.protection.hold.as_ref()? {
         Hold::Lost { .. } => {
@@ -32,14 +124,19 @@ pub fn find(
                 (_, Some(other)) => (doubt(name, other.info.name.as_str()), "Without that volume"),
                 (_, None) => {
                     let why = volume_holds::check(view.cluster, name).err()?;
-                    (why.to_string(), "Once nothing writes to the original")
+                    (
+                        Uncertainty::Held(why),
+                        "Once nothing writes to the original",
+                    )
                 }
             };
             Err(match last_copy(view, statuses, name) {
-                Some((node, _)) => format!(
-                    "{why}. {condition}, `flotilla volume promote {name}` continues on the copy that node {} still has",
-                    view.node_name(node)
-                ),
+                Some((node, _)) => Uncertainty::CopyRemains {
+                    cause: Box::new(why),
+                    condition,
+                    name: name.clone(),
+                    node: view.node_name(node),
+                },
                 None => why,
             })
         }
@@ -50,12 +147,9 @@ pub fn find(
                 volume,
                 since: *since,
             };
-            let waits = |why| {
-                format!(
-                    "the managers were restored, and it may have moved since their backup: {why}"
-                )
-            };
-            survey.whereabouts().map_err(waits)
+            survey
+                .whereabouts()
+                .map_err(|why| Uncertainty::ManagersRestored(Box::new(why)))
         }
     })
 }
@@ -95,7 +189,7 @@ pub fn check_all_copies_known(
     view: &View<'_>,
     statuses: &Statuses,
     name: &str,
-) -> Result<(), String> {
+) -> Result<(), Uncertainty> {
     let is_unreported = |id| match statuses.get(&id) {
         // It may have failed to open its copies.
         Some(status) => status.problem.is_some() && !status.copies.contains_key(name),
@@ -112,21 +206,21 @@ pub fn check_all_copies_known(
         .find(|it| !it.confirmed_lost && is_silent(it.id))
     {
         None => Ok(()),
-        Some(silent) => Err(format!(
-            "node {} has not reported its copies, and may have a newer one of volume {name}: wait for it, or use --force",
-            silent.name
-        )),
+        Some(silent) => Err(Uncertainty::CopiesUnreported {
+            name: name.to_owned(),
+            node: silent.name.to_string(),
+        }),
     }
 }
 
 /// Fails if a node has a volume with the name of a lost one. It may be the original, and still be written to.
-pub fn check_no_original(view: &View<'_>, name: &str) -> Result<(), String> {
+pub fn check_no_original(view: &View<'_>, name: &str) -> Result<(), Uncertainty> {
     let holders = volumes::volume_holders(view, name);
     (holders.first()).map_or(Ok(()), |it| Err(doubt(name, it.info.name.as_str())))
 }
 
 /// Fails if a request to remove a lost volume would also delete data that its user may not know about.
-pub fn check_removal(found: &Found) -> Result<(), String> {
+pub fn check_removal(found: &Found) -> Result<(), Uncertainty> {
     let hold = found
         .record
         .as_ref()
@@ -145,24 +239,24 @@ fn recognise(
     statuses: &Statuses,
     volume: &Volume,
     id: NodeId,
-) -> Result<Whereabouts, String> {
+) -> Result<Whereabouts, Uncertainty> {
     let (name, node) = (&volume.spec.name, view.node_name(id));
     let recorded = volume.protection.identity.as_ref();
     match statuses.get(&id).and_then(|it| it.inspected.get(name)) {
         Some(Some(found)) if recorded.is_none_or(|it| it == found) => Ok(Whereabouts::on(id)),
         Some(_) => Err(doubt(name, &node)),
-        None => Err(format!(
-            "node {node} has it again, but its keeper has not checked the directory yet. `docker volume create {node}/{name}` \
-             continues without that check"
-        )),
+        None => Err(Uncertainty::Unchecked {
+            name: name.clone(),
+            node,
+        }),
     }
 }
 
-fn doubt(name: &str, node: &str) -> String {
-    format!(
-        "node {node} has a volume {name}, which may be incomplete or another one. Check its data, and then continue with it \
-         (`docker volume create {node}/{name}`) or delete it (`docker volume rm {node}/{name}`)"
-    )
+fn doubt(name: &str, node: &str) -> Uncertainty {
+    Uncertainty::Unrecognised {
+        name: name.to_owned(),
+        node: node.to_owned(),
+    }
 }
 
 /// What the nodes report about an unconfirmed volume.
@@ -175,7 +269,7 @@ struct Survey<'a> {
 }
 
 impl Survey<'_> {
-    fn whereabouts(&self) -> Result<Whereabouts, String> {
+    fn whereabouts(&self) -> Result<Whereabouts, Uncertainty> {
         let (view, name) = (self.view, &self.volume.spec.name);
         let listing = self.listing()?;
         let mut node = self.newest(&listing)?;
@@ -194,10 +288,11 @@ impl Survey<'_> {
         {
             node = self.absent_primary().ok_or_else(|| {
                 let [standby, node] = [standby, node].map(|it| view.node_name(it));
-                format!(
-                    "node {standby} has a newer copy from a node that is not in the cluster. Add that node, or continue with \
-                     the older data: `docker volume create {node}/{name}`"
-                )
+                Uncertainty::ForeignCopy {
+                    name: name.clone(),
+                    node,
+                    standby,
+                }
             })?;
         }
         let is_outdated = |it: &NodeId| *it != node && !volumes::is_volume_due(view, *it, name);
@@ -213,23 +308,21 @@ impl Survey<'_> {
     }
 
     /// Returns the nodes that list a volume of this name. Fails unless all have reported.
-    fn listing(&self) -> Result<Vec<NodeId>, String> {
+    fn listing(&self) -> Result<Vec<NodeId>, Uncertainty> {
         let (view, name) = (self.view, &self.volume.spec.name);
         let mut listing = Vec::new();
         for node in view.cluster.nodes().filter(|it| !it.confirmed_lost) {
             let (id, node) = (node.id, &node.name);
             let seen = view.inventory.node(id);
             let Some(seen) = seen.filter(|it| view.is_observable(id) && it.volumes.is_known) else {
-                return Err(format!(
-                    "node {node} has not reported yet. If it is off, run `flotilla node confirm-lost {node}`"
-                ));
+                return Err(Uncertainty::NodeSilent(node.to_string()));
             };
             let has_reported = self
                 .statuses
                 .get(&id)
                 .is_some_and(|it| it.installed.contains_key(name));
             if !has_reported && has_keeper(view, id) {
-                return Err(format!("the keeper on node {node} has not reported yet"));
+                return Err(Uncertainty::KeeperSilent(node.to_string()));
             }
             listing.extend(seen.volumes.has(name).then_some(id));
         }
@@ -237,7 +330,7 @@ impl Survey<'_> {
     }
 
     /// Returns the node whose volume has the newest data.
-    fn newest(&self, listing: &[NodeId]) -> Result<NodeId, String> {
+    fn newest(&self, listing: &[NodeId]) -> Result<NodeId, Uncertainty> {
         let (view, name) = (self.view, &self.volume.spec.name);
         let recorded = self.volume.location.bound();
         let promoted = listing
@@ -261,16 +354,16 @@ impl Survey<'_> {
         let known = promoted.or(recorded.filter(|it| listing.contains(it)));
         let others = listing.iter().copied().filter(may_be_newer);
         match &*Vec::from_iter(known.into_iter().chain(others)) {
-            [] => recorded.ok_or_else(|| "it is on no node".to_owned()),
+            [] => recorded.ok_or(Uncertainty::Nowhere),
             // A move may have been copying to it when the recorded node fell silent.
             [node] if known.is_none() && !is_gone => Err(doubt(name, &view.node_name(*node))),
             [node] => Ok(*node),
             several => {
                 let nodes = Vec::from_iter(several.iter().map(|it| view.node_name(*it)));
-                Err(format!(
-                    "it exists on {}. Compare the data, and choose the current one with `docker volume create NODE/{name}`",
-                    nodes.join(" and ")
-                ))
+                Err(Uncertainty::SeveralNodes {
+                    name: name.clone(),
+                    nodes,
+                })
             }
         }
     }

@@ -72,7 +72,7 @@ fn outcome(nodes: [&str; 3]) -> String {
                 view.node_name(found.node),
                 view.node_names(found.copy.map(|it| it.0))
             ),
-            Err(why) => why,
+            Err(why) => why.to_string(),
         }
     })
 }
@@ -180,7 +180,8 @@ fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
         world.view(|view| {
             let why = whereabouts::find(view, &statuses, volume(&world))
                 .unwrap()
-                .err();
+                .err()
+                .map(|why| why.to_string());
             assert_eq!(why.is_some(), expected.is_some(), "{why:?}");
             assert!(
                 why.unwrap_or_default()
@@ -203,7 +204,7 @@ fn a_silent_node_may_have_the_newest_copy() {
     let problem = Some("the disk fails".to_owned());
     let failing = [(node(2), Status { problem, ..idle() })].into();
     let checked = world.view(|view| whereabouts::check_all_copies_known(view, &failing, "data"));
-    assert!(checked.is_err_and(|why| why.contains("host2")));
+    assert!(checked.is_err_and(|why| why.to_string().contains("host2")));
     world.loses(3);
-    assert!(check(&world).is_err_and(|why| why.contains("host3")));
+    assert!(check(&world).is_err_and(|why| why.to_string().contains("host3")));
 }

@@ -26,7 +26,9 @@ pub fn limit_loss(
             .volumes
             .iter()
             .filter_map(|it| view.cluster.volume(it));
-        volumes.find_map(|volume| failover::why_not_if_lost(view, statuses?, volume))
+        volumes
+            .find_map(|volume| failover::why_not_if_lost(view, statuses?, volume))
+            .map(|why| why.to_string())
     };
     let obstacles: Vec<_> = loss.movable.iter().map(obstacle).collect();
     for (moved, obstacle) in std::mem::take(&mut loss.movable).into_iter().zip(obstacles) {
