@@ -79,7 +79,7 @@ pub(super) async fn certificate_warning(manager: &Manager, service: &Service) ->
     let secret = manager.cluster().file_named(Kind::Secret, &name).cloned();
     let why = match secret {
         Some(secret) => match manager.core.file_data(&secret).await {
-            Ok(pem) => check_certificate(&pem).err()?,
+            Ok(pem) => check_certificate(&pem).err()?.to_string(),
             Err(error) => error.to_string(),
         },
         None => "it does not exist".to_owned(),

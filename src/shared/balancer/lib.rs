@@ -49,7 +49,7 @@ use crate::relay::Relay;
 use crate::traffic::Counters;
 
 pub use crate::environment::{Environment, Host};
-pub use crate::web::check_certificate;
+pub use crate::web::{BadCertificate, check_certificate};
 pub use flotilla_protocol::ingress as protocol;
 
 /// Maximum number of connections, with two sockets each. The file descriptor limit may lower it.

@@ -21,8 +21,12 @@ const BUILDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Why an engine cannot join.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
-    #[error("{0}")]
-    Unreachable(String),
+    #[error("{}", without_node(.0))]
+    Unreachable(flotilla_engine::Error),
+    #[error("no response within {}ms", .0.as_millis())]
+    SilentAtStart(Duration),
+    #[error("no response")]
+    Silent,
     #[error("cannot check whether another cluster manages it: {0}")]
     Unchecked(flotilla_engine::Error),
     #[error(
@@ -36,6 +40,16 @@ pub(super) enum Obstacle {
          builder:ENGINE`, and reinstall the host before it runs others' work"
     )]
     Builder(TeamName),
+}
+
+/// Describes a failed first contact. The reader knows the endpoint, so the provisional name would only confuse.
+fn without_node(error: &flotilla_engine::Error) -> String {
+    use flotilla_engine::Error::{Down, Incompatible, InvalidResponse, Refused, Unreachable};
+    match error {
+        Unreachable { source, .. } => source.to_string(),
+        Incompatible { why, .. } | InvalidResponse { why, .. } => why.clone(),
+        Down { .. } | Refused { .. } => error.to_string(),
+    }
 }
 
 impl Nodes {

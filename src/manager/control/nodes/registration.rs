@@ -67,35 +67,27 @@ impl Nodes {
                     let checking = self.unless_managed(member, engine, CLAIM_TIMEOUT);
                     tokio::time::timeout(CLAIM_TIMEOUT + START_TIMEOUT, checking).await
                 }
-                (other, _) => {
-                    other.map(|it| it.map(|engine| engine.facts).map_err(Obstacle::Unreachable))
-                }
+                (other, _) => other.map(|contacted| contacted.map(|engine| engine.facts)),
             };
             (contact, contacted, address)
         });
         let contacts = futures_util::future::join_all(contacts).await;
         let addresses: Vec<_> = contacts.iter().filter_map(|(_, _, it)| *it).collect();
         for (contact, contacted, address) in contacts {
-            if let Ok(Err(Obstacle::Unreachable(reason))) = &contacted
+            if let Ok(Err(obstacle @ Obstacle::Unreachable(_))) = &contacted
                 && contact.member.assumed
             {
                 let engine = contact.member.endpoint.shown();
                 tracing::warn!(
                     engine,
-                    reason,
+                    reason = obstacle.to_string(),
                     "no engine was given, and this machine has none that responds"
                 );
                 tracing::warn!("{NO_NODES}");
                 continue;
             }
             // An engine that accepts a connection and does not respond may be starting.
-            let silent = |_| {
-                let millis = START_TIMEOUT.as_millis();
-                Err(Obstacle::Unreachable(format!(
-                    "no response within {millis}ms"
-                )))
-            };
-            let contacted = contacted.unwrap_or_else(silent);
+            let contacted = contacted.unwrap_or(Err(Obstacle::SilentAtStart(START_TIMEOUT)));
             // Derived at once, because the other nodes' networks drop a node without an address.
             let address = match (&contact.member.endpoint, &contacted) {
                 (Endpoint::Unix(_), Ok(facts)) if contact.member.address.is_none() => {
@@ -104,10 +96,7 @@ impl Nodes {
                 _ => address,
             };
             match contact.node {
-                Some(node) => {
-                    let contacted = contacted.map_err(|it| it.to_string());
-                    self.resume(node, &contact.member, contacted, address);
-                }
+                Some(node) => self.resume(node, &contact.member, contacted, address),
                 None => self.join(contact.member, contacted).await,
             }
         }
@@ -338,7 +327,7 @@ impl Nodes {
         &self,
         id: NodeId,
         member: &Member,
-        contacted: Result<Facts, String>,
+        contacted: Result<Facts, Obstacle>,
         resolved: Option<IpAddr>,
     ) {
         let cluster = self.core.cluster();
@@ -353,6 +342,7 @@ impl Nodes {
         )
         .resolved_to(resolved);
         let known = node.engine.as_ref();
+        let contacted = contacted.map_err(|obstacle| obstacle.to_string());
         let contacted = contacted.and_then(|facts| match known {
             Some(known) if known.engine_id != facts.engine_id => Err(engine_mismatch_message(
                 &info,
@@ -399,7 +389,7 @@ impl Nodes {
             let timeout = std::mem::replace(&mut timeout, LATE_CLAIM_TIMEOUT);
             let contacted = match self.contact_engine(&member).await {
                 Ok(engine) => self.unless_managed(&member, engine, timeout).await,
-                Err(reason) => Err(Obstacle::Unreachable(reason)),
+                Err(obstacle) => Err(obstacle),
             };
             if self.try_join(&member, contacted).await.is_break() {
                 return;
@@ -440,18 +430,11 @@ impl Nodes {
         }
     }
 
-    /// Contacts an engine for the first time. The error is a text for the operator.
-    pub(super) async fn contact_engine(&self, member: &Member) -> Result<Contact, String> {
+    /// Contacts an engine for the first time.
+    pub(super) async fn contact_engine(&self, member: &Member) -> Result<Contact, Obstacle> {
         let name = admission::provisional_name(member);
         let contact = self.core.fleet.connect(&member.endpoint, &name);
-        // The reader knows the endpoint. The provisional name would only confuse.
-        contact.await.map_err(|error| match error {
-            flotilla_engine::Error::Unreachable { source, .. } => source.to_string(),
-            flotilla_engine::Error::Incompatible { why, .. }
-            | flotilla_engine::Error::InvalidResponse { why, .. } => why,
-            error @ (flotilla_engine::Error::Down { .. }
-            | flotilla_engine::Error::Refused { .. }) => error.to_string(),
-        })
+        contact.await.map_err(Obstacle::Unreachable)
     }
 
     /// Records the reason for `docker info`, and logs it when it changes.

@@ -10,6 +10,7 @@ use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_state::{Cause, Cluster, Tombstone, cancelled_moves, changes, deferred};
 
 use super::Nodes;
+use super::claims::Obstacle;
 use crate::nodes::registration::START_TIMEOUT;
 
 impl Nodes {
@@ -197,7 +198,7 @@ impl Nodes {
             tokio::time::timeout(START_TIMEOUT, self.contact_engine(&member)),
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
-        let contacted = contacted.unwrap_or_else(|_| Err("no response".to_owned()));
+        let contacted = contacted.unwrap_or(Err(Obstacle::Silent));
         let contacted = contacted.map(|engine| engine.facts);
         self.core.fleet.remove(&node.id).await;
         self.resume(node.id, &member, contacted, address);

@@ -92,6 +92,7 @@ impl Timers {
         };
         let polling = Box::pin(renewal::poll(manager, &wanted.directory, &secret));
         let delay = guarded(RENEWAL_INFO_TIMEOUT, polling).await.unwrap_or_else(|error| {
+            let error = format!("{error:#}");
             tracing::warn!(host = %wanted.host, %error, "cannot get ACME renewal information; the planned renewal stays");
             renewal::POLL_AFTER_ERROR
         });
@@ -114,7 +115,8 @@ impl Timers {
             let AcmeHost { directory, host } = wanted;
             match guarded(ORDER_TIMEOUT, Box::pin(renew(manager, wanted))).await {
                 Ok(()) => tracing::info!(%host, "got a certificate"),
-                Err(why) => {
+                Err(error) => {
+                    let why = format!("{error:#}");
                     tracing::warn!(%host, %directory, %why, "certificate order failed: the host name must point to port 80 of a manager or a node");
                     let failure =
                         Failure::after(previous.as_ref(), host, inputs, &why, clock::now());
@@ -177,18 +179,14 @@ fn is_due(cluster: &Cluster, wanted: &AcmeHost, now: Timestamp) -> bool {
 }
 
 /// Runs an exchange with the CA under a timeout.
-async fn guarded<T>(
-    limit: Duration,
-    exchange: impl Future<Output = Result<T>>,
-) -> Result<T, String> {
+async fn guarded<T>(limit: Duration, exchange: impl Future<Output = Result<T>>) -> Result<T> {
     // The library panics if a directory has a malformed URL.
     let exchange = AssertUnwindSafe(exchange).catch_unwind();
-    let outcome = match tokio::time::timeout(limit, exchange).await {
+    match tokio::time::timeout(limit, exchange).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(anyhow!("the CA's response is malformed")),
         Err(_) => Err(anyhow!("the CA did not respond in time")),
-    };
-    outcome.map_err(|error| format!("{error:#}"))
+    }
 }
 
 async fn renew(manager: &Manager, wanted: &AcmeHost) -> Result<()> {

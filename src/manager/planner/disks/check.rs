@@ -3,7 +3,7 @@
 
 use api_compat::extensions::internal_objects::{DISK_CHECK, SWITCH_NAME_PREFIX};
 use api_compat::extensions::labels;
-use api_compat::json::view::View as Json;
+use api_compat::json::view::{Malformed, View as Json};
 use flotilla_model::admin_api::Disk;
 use flotilla_model::disk::DiskStatus;
 use flotilla_model::history::shortened;
@@ -13,6 +13,22 @@ use serde_json::{Value, json};
 
 use super::log_limit::DRIVER;
 use crate::history::failed_tasks::last_lines;
+
+/// An unreadable result of a disk check.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    /// The container has not printed a report.
+    #[error("{COMMAND} printed {output:?}")]
+    Output {
+        /// The last line of its log.
+        output: String,
+        /// The parser's error.
+        source: serde_json::Error,
+    },
+    /// The engine's inspect response is not JSON.
+    #[error(transparent)]
+    Inspect(#[from] Malformed),
+}
 
 /// Returns the container's name. It is fixed, so a crash leaves at most one behind.
 pub fn name(cluster: &str) -> String {
@@ -47,12 +63,14 @@ pub fn create_body(cluster: &str, image: &str, facts: &Facts) -> Value {
 }
 
 /// Reads the result from the container's log and its inspect response.
-pub fn status(log: &[u8], inspected: &[u8], facts: &Facts) -> Result<DiskStatus, String> {
+pub fn status(log: &[u8], inspected: &[u8], facts: &Facts) -> Result<DiskStatus, CheckError> {
     let lines = last_lines(log);
     let output = lines.last().map_or("", |line| line.text().trim());
-    let report: Report =
-        serde_json::from_str(output).map_err(|_| format!("{COMMAND} printed {output:?}"))?;
-    let inspected = Json::parse(inspected).map_err(|error| error.to_string())?;
+    let report: Report = serde_json::from_str(output).map_err(|source| CheckError::Output {
+        output: output.to_owned(),
+        source,
+    })?;
+    let inspected = Json::parse(inspected)?;
     let known = |disk: Disk| Some(disk).filter(|it| it.total_bytes() > 0);
     Ok(DiskStatus {
         images: known(report.images.into()),

@@ -118,24 +118,34 @@ fn copy_permissions(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Why this machine's node was not reported, or its tasks were not replaced.
+#[derive(Debug, thiserror::Error)]
+enum ReportError {
+    #[error("the name of a node cannot be resolved")]
+    Unresolved,
+    #[error(transparent)]
+    Commit(#[from] flotilla_control::Error),
+    #[error(transparent)]
+    Engine(#[from] flotilla_engine::Error),
+}
+
 /// Reports this machine's node, and restores its tasks' access to the sockets opened at `opened`.
 async fn reconcile(
     directory: Option<&Path>,
     opened: &mut Option<Timestamp>,
     proxy: &Proxy,
-) -> Result<(), String> {
+) -> Result<(), ReportError> {
     // First, because it needs no leader, and again each time, because the engine may have started since.
     let permitted = directory.map_or(Ok(()), copy_permissions);
     let here = proxy.entry.find_local_node().await;
-    let here = here.map_err(|Unresolved| "the name of a node cannot be resolved")?;
-    let reported = proxy.manager.nodes.report_own_node(here, directory).await;
-    reported.map_err(|error| error.to_string())?;
+    let here = here.map_err(|Unresolved| ReportError::Unresolved)?;
+    proxy.manager.nodes.report_own_node(here, directory).await?;
     let (Some(node), Some(directory), Some(at)) = (here, directory, *opened) else {
         return Ok(());
     };
     let services = &proxy.manager.services;
     let replaced = services.replace_disconnected_tasks(node, directory, at);
-    replaced.await.map_err(|error| error.to_string())?;
+    replaced.await?;
     if let Err(error) = permitted {
         tracing::warn!(%error, "only tasks that run as root can use the manager's socket: it cannot get the group of the engine's");
     }

@@ -52,7 +52,7 @@ use crate::socket::{Peer, Socket, Transport};
 use crate::web::headers::Origin;
 
 pub(super) use self::sites::{Site, Sites};
-pub use self::tls::check_certificate;
+pub use self::tls::{BadCertificate, check_certificate};
 pub(super) use self::upstream::IdlePool;
 
 /// Timeout for a client's TLS handshake, and for the headers of its next request.

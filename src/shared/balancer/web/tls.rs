@@ -3,6 +3,7 @@
 //! **Invariant**: an invalid certificate never replaces a valid one.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
@@ -49,22 +50,44 @@ impl Certificates {
     }
 }
 
-/// Fails with the reason if the PEM text cannot serve HTTPS.
-pub fn check_certificate(pem: &[u8]) -> Result<(), String> {
+/// Why a PEM text cannot serve HTTPS.
+#[derive(Debug)]
+pub enum BadCertificate {
+    /// It has no readable certificate.
+    NoCertificate,
+    /// It has no readable private key.
+    NoPrivateKey,
+    /// The TLS library does not accept them, for example because they do not belong together.
+    Rejected(rustls::Error),
+}
+
+impl fmt::Display for BadCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoCertificate => f.write_str("it has no certificate in PEM format"),
+            Self::NoPrivateKey => f.write_str("it has no private key in PEM format"),
+            Self::Rejected(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for BadCertificate {}
+
+/// Fails if the PEM text cannot serve HTTPS.
+pub fn check_certificate(pem: &[u8]) -> Result<(), BadCertificate> {
     config(pem).map(drop)
 }
 
-fn config(pem: &[u8]) -> Result<ServerConfig, String> {
+fn config(pem: &[u8]) -> Result<ServerConfig, BadCertificate> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or("it has no certificate in PEM format")?;
-    let key =
-        PrivateKeyDer::from_pem_slice(pem).map_err(|_| "it has no private key in PEM format")?;
+    let chain = chain.ok_or(BadCertificate::NoCertificate)?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| BadCertificate::NoPrivateKey)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-        .map_err(|error| error.to_string())?;
+        .map_err(BadCertificate::Rejected)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     Ok(config)
 }

@@ -137,17 +137,14 @@ impl Follow {
     }
 
     /// Gives the image that was pulled by digest its tag.
-    pub(super) async fn tag_on(&self, host: &Host) -> Result<(), String> {
+    pub(super) async fn tag_on(&self, host: &Host) -> Result<(), flotilla_engine::Error> {
         let mut query = Query::default();
         query.set("repo", &self.repository);
         query.set("tag", &self.tag);
         let name = resolution::joined(&self.repository, &self.digest);
         let target = with_query(Operation::ImageTag.target(&[&name]), &query.encode());
         let tagged = host.call_checked(EngineCall::post(target, None));
-        host.within(TAG_TIMEOUT, tagged)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string())
+        host.within(TAG_TIMEOUT, tagged).await.map(drop)
     }
 }
 

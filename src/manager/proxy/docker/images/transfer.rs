@@ -360,7 +360,7 @@ fn skipped(proxy: &Proxy, line: impl Fn(&str, &str) -> String) -> Vec<String> {
 struct ArchiveSink {
     parts: mpsc::Sender<Result<Bytes, BoxError>>,
     /// Tells the node's task why it gets no more data.
-    abort: oneshot::Sender<String>,
+    abort: oneshot::Sender<TransferError>,
 }
 
 /// Reads the archive once and broadcasts each chunk to the remaining nodes.
@@ -374,8 +374,10 @@ async fn broadcast(mut archive: Body, mut sinks: Vec<ArchiveSink>) {
                 Err(_) => continue,
             },
             Some(Err(error)) => {
-                let why = format!("the archive upload was interrupted: {error}");
-                sinks.into_iter().for_each(|sink| sink.abort(&why));
+                let error = Arc::new(error);
+                for sink in sinks {
+                    sink.abort(TransferError::UploadInterrupted(Arc::clone(&error)));
+                }
                 return;
             }
         };
@@ -387,26 +389,26 @@ async fn broadcast(mut archive: Body, mut sinks: Vec<ArchiveSink>) {
 impl ArchiveSink {
     /// Sends one chunk. Returns `None` if the node has dropped out.
     async fn send(mut self, part: Bytes) -> Option<Self> {
-        let why = tokio::select! {
+        tokio::select! {
             biased;
             sent = tokio::time::timeout(STALL_TIMEOUT, self.parts.send(Ok(part))) => match sent {
                 Ok(Ok(())) => return Some(self),
                 Ok(Err(_)) => return None,
-                Err(_) => format!("it accepted no archive data for {}s", STALL_TIMEOUT.as_secs()),
+                Err(_) => {}
             },
-            // The node's task has ended and has reported why.
-            () = self.abort.closed() => String::new(),
-        };
-        self.abort(&why);
+            // The node's task has ended and has reported why, so it does not receive the error below.
+            () = self.abort.closed() => {}
+        }
+        self.abort(TransferError::Stalled);
         None
     }
 
     /// Tells the node's task why it gets no more data. The channel stays open until the task stops reading, or the
     /// archive would seem to end here.
-    fn abort(self, why: &str) {
+    fn abort(self, why: TransferError) {
         let Self { parts, abort } = self;
         // If the task has ended, it has reported the reason itself.
-        let _ = abort.send(why.to_owned());
+        let _ = abort.send(why);
         spawn_detached(tracing::debug_span!("aborted_load"), async move {
             let _ = tokio::time::timeout(STALL_TIMEOUT, parts.closed()).await;
         });
@@ -430,6 +432,21 @@ struct NodeRequest {
     follow: Option<Follow>,
 }
 
+/// Why an operation failed on one node after it had begun.
+#[derive(Debug, thiserror::Error)]
+enum TransferError {
+    #[error(transparent)]
+    Engine(Error),
+    #[error("the engine's response was interrupted: {0}")]
+    Interrupted(#[source] hyper::Error),
+    #[error("the engine's response has an overlong line")]
+    OverlongLine,
+    #[error("the archive upload was interrupted: {0}")]
+    UploadInterrupted(Arc<BoxError>),
+    #[error("it accepted no archive data for {}s", STALL_TIMEOUT.as_secs())]
+    Stalled,
+}
+
 /// A report from one node's task. The number is the node's index.
 enum Report {
     /// The engine has responded with a success status.
@@ -437,7 +454,7 @@ enum Report {
     /// One line of progress.
     Line(usize, Bytes),
     /// The operation completed and the inventory reflects it, or it failed midway.
-    Ended(usize, Result<(), String>),
+    Ended(usize, Result<(), TransferError>),
     /// The operation did not start.
     Refused(usize, Result<EngineReply, Error>),
 }
@@ -446,7 +463,7 @@ enum Report {
 struct Work {
     node_request: NodeRequest,
     body: Body,
-    abort: Option<oneshot::Receiver<String>>,
+    abort: Option<oneshot::Receiver<TransferError>>,
     permit: Permit,
 }
 
@@ -568,7 +585,9 @@ fn report_lines(merger: &mut Merger, report: Report) -> Vec<String> {
     match report {
         Report::Began(node) => merger.began(node).into_iter().collect(),
         Report::Line(node, line) => merger.line(node, &line),
-        Report::Ended(node, outcome) => merger.ended(node, outcome),
+        Report::Ended(node, outcome) => {
+            merger.ended(node, outcome.map_err(|error| error.to_string()))
+        }
         Report::Refused(node, response) => merger.ended(node, Err(error_message(response))),
     }
 }
@@ -658,12 +677,15 @@ impl Worker {
         let mut outcome = tokio::select! {
             biased;
             outcome = self.forward_lines(body, node_request.follow.is_some()) => outcome,
-            lost = self.host.lost() => Err(lost.to_string()),
+            lost = self.host.lost() => Err(TransferError::Engine(lost)),
         };
         let follow = node_request.follow.as_ref().filter(|_| outcome.is_ok());
         let by_digest = follow.filter(|follow| follow.by_digest == node_request.target);
         if let Some(follow) = by_digest {
-            outcome = follow.tag_on(&self.host).await;
+            outcome = follow
+                .tag_on(&self.host)
+                .await
+                .map_err(TransferError::Engine);
         }
         if outcome.is_ok() {
             self.host.reread(ListKind::Images).await;
@@ -687,11 +709,10 @@ impl Worker {
         &self,
         mut body: hyper::body::Incoming,
         follows: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), TransferError> {
         let mut buffer = BytesMut::new();
         while let Some(frame) = body.frame().await {
-            let frame =
-                frame.map_err(|error| format!("the engine's response was interrupted: {error}"))?;
+            let frame = frame.map_err(TransferError::Interrupted)?;
             let Ok(part) = frame.into_data() else {
                 continue;
             };
@@ -705,7 +726,7 @@ impl Worker {
                 let _ = self.reports.send(Report::Line(self.node, line)).await;
             }
             if buffer.len() > LINE_MAX_BYTES {
-                return Err("the engine's response has an overlong line".to_owned());
+                return Err(TransferError::OverlongLine);
             }
         }
         if !buffer.is_empty() {

@@ -17,7 +17,7 @@ use api_compat::system::disk_usage::{self, Usage};
 use api_compat::system::info::{self, ClusterInfo};
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NO_NODES;
-use flotilla_model::inventory::{Container, Liveness, RunState};
+use flotilla_model::inventory::{BadItem, Container, Liveness, RunState};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_transport::full;
@@ -343,7 +343,7 @@ fn render_containers(
     list: Json<'_>,
     host: &Host,
     version: ApiVersion,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, BadItem> {
     list.elements()
         .filter_map(|item| {
             let read = Container::read(item.as_json().as_bytes(), &host.info);
@@ -352,7 +352,7 @@ fn render_containers(
                     return None;
                 }
                 Ok(container) => container,
-                Err(error) => return Some(Err(error.to_string())),
+                Err(error) => return Some(Err(error)),
             };
             let mut rendered = Vec::new();
             container.render(
