@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use flotilla_engine::Error;
 use flotilla_model::inventory::Facts;
 use flotilla_planner::overlay::{Program, SwitchImage};
+use flotilla_transport::Unexplained;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -19,14 +20,14 @@ pub(crate) fn unusable(error: &Error) -> Finding {
     const FIX: &str =
         "check that a Docker Engine runs at this address and responds to `docker info`";
     let (check, message) = match error {
+        Error::Unreachable { source, .. } if Unexplained::of(source).is_some() => {
+            return Finding::new("connection", source.to_string()).failure(FIX);
+        }
         Error::Unreachable { source, .. } => ("connection", source.to_string()),
         Error::Incompatible { why, .. } => ("engine", why.clone()),
         other => return Finding::new("engine", other.to_string()).failure(FIX),
     };
-    // After these, the colon introduces the cause instead.
-    let has_advice = !message.starts_with("cannot connect") && !message.contains(" failed: ");
-    let parts = message.split_once(": ").filter(|_| has_advice);
-    let (problem, fix) = parts.unwrap_or((&message, FIX));
+    let (problem, fix) = message.split_once(": ").unwrap_or((&message, FIX));
     Finding::new(check, problem).failure(fix)
 }
 
@@ -153,6 +154,8 @@ pub(crate) fn join(is_open: bool) -> Finding {
 mod tests {
     use std::io;
 
+    use flotilla_model::SshTarget;
+
     use super::*;
 
     fn assert_starts(finding: &Finding, expected: &str) {
@@ -182,6 +185,11 @@ mod tests {
             node: node(),
             source: io::Error::other(text),
         };
+        let target = SshTarget {
+            user: None,
+            host: "a".to_owned(),
+            port: None,
+        };
         let old = Error::Incompatible {
             node: node(),
             why: "too old: upgrade it".to_owned(),
@@ -193,7 +201,13 @@ mod tests {
                 "FAIL connection: no route to a:22 fix: is it up?",
             ),
             (
-                unreachable("ssh to a failed: odd"),
+                Error::Unreachable {
+                    node: node(),
+                    source: io::Error::other(Unexplained::Ssh {
+                        target,
+                        last_line: "odd".to_owned(),
+                    }),
+                },
                 "FAIL connection: ssh to a failed: odd fix: check",
             ),
             (

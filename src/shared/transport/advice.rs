@@ -1,13 +1,53 @@
 //! Turns connection errors into messages with advice. Pure.
 //!
-//! **Invariant**: each message names the address and ends with an action for the reader.
+//! **Invariant**: each message names the address and ends with an action for the reader, unless it is [`Unexplained`].
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::SshTarget;
 use rustls::{AlertDescription, CertificateError};
+
+/// A failed connection for which there is no advice. It is the payload of an [`io::Error`].
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Unexplained {
+    /// Opening the socket has failed.
+    #[error("cannot connect to {address}: {cause}")]
+    Connect {
+        /// The host and port, or the socket's path.
+        address: String,
+        /// The system's error.
+        cause: Arc<io::Error>,
+    },
+    /// The TLS library has reported an error.
+    #[error("TLS failed: {0}")]
+    Tls(rustls::Error),
+    /// The `ssh` process has failed.
+    #[error("ssh to {target} failed: {last_line}")]
+    Ssh {
+        /// The host.
+        target: SshTarget,
+        /// The last line of its standard error.
+        last_line: String,
+    },
+}
+
+impl Unexplained {
+    /// Returns the payload of a connection error that has no advice.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+/// Copies an error's kind and message, and whether it is [`Unexplained`].
+pub(super) fn duplicate(error: &io::Error) -> io::Error {
+    match Unexplained::of(error) {
+        Some(unexplained) => io::Error::new(error.kind(), unexplained.clone()),
+        None => io::Error::new(error.kind(), error.to_string()),
+    }
+}
 
 /// Formats `host:port` for messages.
 pub(super) fn address(host: &str, port: u16) -> String {
@@ -34,8 +74,8 @@ pub(super) fn of_lookup(error: &io::Error, host: &str) -> String {
 }
 
 /// Advice for a failed TCP connection.
-pub(super) fn of_tcp(error: &io::Error, address: &str) -> String {
-    match error.kind() {
+pub(super) fn of_tcp(error: io::Error, address: &str) -> io::Error {
+    let message = match error.kind() {
         ErrorKind::ConnectionRefused => format!(
             "connection refused by {address}: is the engine running, and configured to listen there (dockerd --host tcp://…)?"
         ),
@@ -43,13 +83,14 @@ pub(super) fn of_tcp(error: &io::Error, address: &str) -> String {
             format!("no route to {address}: is the host up, and the address right?")
         }
         ErrorKind::TimedOut => format!("no response from {address}: is the host up?"),
-        _ => format!("cannot connect to {address}: {error}"),
-    }
+        _ => return cannot_connect(error, address),
+    };
+    io::Error::new(error.kind(), message)
 }
 
 /// Advice for a unix socket that cannot be opened.
-pub(super) fn of_socket(error: &io::Error, path: &str) -> String {
-    match error.kind() {
+pub(super) fn of_socket(error: io::Error, path: &str) -> io::Error {
+    let message = match error.kind() {
         ErrorKind::NotFound => format!("there is no {path}: is the engine running?"),
         ErrorKind::ConnectionRefused => {
             format!("connection refused by {path}: is the engine running?")
@@ -57,15 +98,27 @@ pub(super) fn of_socket(error: &io::Error, path: &str) -> String {
         ErrorKind::PermissionDenied => format!(
             "this user may not open {path}: put it into the group that owns the socket (usually `docker`)"
         ),
-        _ => format!("cannot connect to {path}: {error}"),
-    }
+        _ => return cannot_connect(error, path),
+    };
+    io::Error::new(error.kind(), message)
+}
+
+fn cannot_connect(error: io::Error, address: &str) -> io::Error {
+    let kind = error.kind();
+    io::Error::new(
+        kind,
+        Unexplained::Connect {
+            address: address.to_owned(),
+            cause: Arc::new(error),
+        },
+    )
 }
 
 /// Advice for a failed TLS connection to `host`, at the handshake or right after. `dir` holds the manager's certificate
 /// files.
-pub(super) fn of_tls(error: &rustls::Error, host: &str, dir: &Path) -> String {
+pub(super) fn of_tls(kind: ErrorKind, error: &rustls::Error, host: &str, dir: &Path) -> io::Error {
     let dir = dir.display();
-    match error {
+    let message = match error {
         rustls::Error::InvalidCertificate(why) => of_certificate(why, host, &dir.to_string()),
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => format!(
@@ -84,8 +137,9 @@ pub(super) fn of_tls(error: &rustls::Error, host: &str, dir: &Path) -> String {
              run with --tlsverify?"
                 .to_owned()
         }
-        other => format!("TLS failed: {other}"),
-    }
+        other => return io::Error::new(kind, Unexplained::Tls(other.clone())),
+    };
+    io::Error::new(kind, message)
 }
 
 fn of_certificate(why: &CertificateError, host: &str, dir: &str) -> String {
@@ -149,7 +203,7 @@ pub(super) fn of_slow_login(target: &SshTarget, timeout: Duration) -> String {
 }
 
 /// Advice for a failed `ssh` process, from its standard error and exit code.
-pub(super) fn of_ssh(output: &str, code: Option<i32>, target: &SshTarget) -> (ErrorKind, String) {
+pub(super) fn of_ssh(output: &str, code: Option<i32>, target: &SshTarget) -> io::Error {
     let lower = output.to_lowercase();
     let rule = SSH
         .iter()
@@ -157,21 +211,26 @@ pub(super) fn of_ssh(output: &str, code: Option<i32>, target: &SshTarget) -> (Er
     let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
     let Some(rule) = rule else {
         let text = match (last, code) {
-            (Some(last), _) => format!("ssh to {target} failed: {last}"),
+            (Some(last), _) => {
+                return io::Error::other(Unexplained::Ssh {
+                    target: target.clone(),
+                    last_line: last.to_owned(),
+                });
+            }
             (None, Some(code)) => format!(
                 "ssh to {target} ended with code {code} and no output: does `{}` work?",
                 manual_command(target)
             ),
             (None, None) => format!("ssh to {target} was killed by a signal"),
         };
-        return (ErrorKind::Other, text);
+        return io::Error::other(text);
     };
     let text = rule
         .advice
         .replace("{target}", &target.to_string())
         .replace("{host}", &target.host)
         .replace("{ssh}", &manual_command(target));
-    (rule.kind, text)
+    io::Error::new(rule.kind, text)
 }
 
 /// Returns the command for testing the same login manually.
@@ -333,7 +392,7 @@ mod tests {
                 "cannot connect to [fd00::1]:2375: ",
             ),
         ] {
-            let output = of_tcp(&kind.into(), &address);
+            let output = of_tcp(kind.into(), &address).to_string();
             assert!(output.starts_with(text), "{output}");
         }
     }
@@ -394,7 +453,7 @@ mod tests {
             (rustls::Error::InvalidMessage(message), "does not speak TLS"),
             (rustls::Error::DecryptError, "TLS failed: "),
         ] {
-            let output = of_tls(&error, "h", Path::new("/d"));
+            let output = of_tls(ErrorKind::InvalidData, &error, "h", Path::new("/d")).to_string();
             assert!(output.contains(text), "{output}");
         }
     }
@@ -510,13 +569,39 @@ mod tests {
             ),
             ("", ErrorKind::Other, "ssh to ci@h:2222 ended with code 255"),
         ] {
-            let (of, advice) = of_ssh(output, Some(255), &target);
-            assert_eq!(of, kind, "{output}");
+            let error = of_ssh(output, Some(255), &target);
+            let advice = error.to_string();
+            assert_eq!(error.kind(), kind, "{output}");
             assert!(advice.starts_with(text), "{advice}");
             assert!(!advice.contains('{'), "{advice}");
         }
-        let (_, killed) = of_ssh("", None, &target);
+        let killed = of_ssh("", None, &target).to_string();
         assert!(killed.ends_with("was killed by a signal"), "{killed}");
+    }
+
+    #[test]
+    fn copies_of_an_error_stay_unexplained() {
+        let target = SshTarget {
+            user: None,
+            host: "h".to_owned(),
+            port: None,
+        };
+        let tls = |error| of_tls(ErrorKind::InvalidData, &error, "h", Path::new("/d"));
+        for (error, expected) in [
+            (of_tcp(ErrorKind::AddrNotAvailable.into(), "h:1"), true),
+            (of_tcp(ErrorKind::ConnectionRefused.into(), "h:1"), false),
+            (of_socket(ErrorKind::NotADirectory.into(), "/s"), true),
+            (of_socket(ErrorKind::NotFound.into(), "/s"), false),
+            (tls(rustls::Error::DecryptError), true),
+            (tls(CertificateError::Expired.into()), false),
+            (of_ssh("something new", Some(255), &target), true),
+            (of_ssh("connection refused", Some(255), &target), false),
+        ] {
+            let copy = crate::io_cause(&error);
+            assert_eq!(Unexplained::of(&copy).is_some(), expected, "{error}");
+            assert_eq!(copy.kind(), error.kind());
+            assert_eq!(copy.to_string(), error.to_string());
+        }
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub fn io_cause(error: &(dyn std::error::Error + 'static)) -> io::Error {
     let mut last = error;
     while let Some(cause) = next {
         if let Some(io) = cause.downcast_ref::<io::Error>() {
-            return io::Error::new(io.kind(), io.to_string());
+            return crate::advice::duplicate(io);
         }
         last = cause;
         next = cause.source();

@@ -43,7 +43,7 @@ use crate::certificates::TlsContent;
 pub use plain::keep_alive;
 pub use tls::check_files as check_tls_files;
 
-pub use advice::of_refusal as advice_for_refusal;
+pub use advice::{Unexplained, of_refusal as advice_for_refusal};
 pub use body::{Body, BoxError, CollectError, collect_limited, empty, full, io_cause};
 pub use peer_dialer::PeerDialer;
 

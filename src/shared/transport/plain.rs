@@ -28,8 +28,7 @@ impl Dial for UnixDial {
             let address = path.display().to_string();
             let connecting = async {
                 let stream = UnixStream::connect(&path).await;
-                let stream = stream
-                    .map_err(|error| with_message(&error, advice::of_socket(&error, &address)))?;
+                let stream = stream.map_err(|error| advice::of_socket(error, &address))?;
                 Ok(Box::new(stream) as Connection)
             };
             with_timeout(&address, connecting).await
@@ -86,15 +85,10 @@ pub(super) async fn connect(tcp: &TcpDial) -> io::Result<TcpStream> {
         addresses.map_err(|error| io::Error::other(advice::of_lookup(&error, &tcp.host)))?;
     let stream = TcpStream::connect(&addresses[..])
         .await
-        .map_err(|error| with_message(&error, advice::of_tcp(&error, &address)))?;
+        .map_err(|error| advice::of_tcp(error, &address))?;
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
     Ok(stream)
-}
-
-/// Returns the same error with a better message.
-fn with_message(error: &io::Error, message: String) -> io::Error {
-    io::Error::new(error.kind(), message)
 }
 
 /// Turns on TCP keep-alive, so that a vanished peer is noticed on idle connections.

@@ -139,7 +139,7 @@ impl ErrorContext {
             .get_ref()
             .and_then(|inner| inner.downcast_ref::<rustls::Error>());
         match tls {
-            Some(tls) => io::Error::new(error.kind(), advice::of_tls(tls, &self.host, &self.dir)),
+            Some(tls) => advice::of_tls(error.kind(), tls, &self.host, &self.dir),
             None => error,
         }
     }

@@ -90,8 +90,8 @@ impl SshHost {
             None => attempt.await,
         };
         if result == HostProbe::Refused {
-            let (kind, message) = advice::of_ssh("connection refused", None, &self.target);
-            throttle.rejected(kind, message);
+            let error = advice::of_ssh("connection refused", None, &self.target);
+            throttle.rejected(error);
         }
         result
     }

@@ -79,7 +79,7 @@ enum Login {
     /// The host forces a command, so each connection must log in separately.
     Unsupported,
     /// The login failed.
-    Failed(io::ErrorKind, String),
+    Failed(Arc<io::Error>),
     /// The login has ended.
     Ended,
 }
@@ -200,7 +200,7 @@ impl Login {
     fn socket(&self) -> io::Result<Option<Arc<Path>>> {
         match self {
             Self::Ready(socket) => Ok(Some(Arc::clone(socket))),
-            Self::Failed(kind, message) => Err(io::Error::new(*kind, message.clone())),
+            Self::Failed(error) => Err(advice::duplicate(error)),
             Self::Connecting | Self::Unsupported | Self::Ended => Ok(None),
         }
     }
@@ -219,7 +219,7 @@ async fn log_in(master: Arc<Master>) {
     let (permit, _directory, socket, (mut process, mut stdin, mut stdout)) = match started {
         Ok(started) => started,
         Err(error) => {
-            let failed = Login::Failed(error.kind(), error.to_string());
+            let failed = Login::Failed(Arc::new(error));
             master.login.send_replace(failed);
             return;
         }
@@ -227,14 +227,14 @@ async fn log_in(master: Arc<Master>) {
     let login = tokio::select! {
         ended = process.end() => of_early_end(&ended, &master.target),
         () = wait_for_socket(&socket) => Login::Ready(socket.as_path().into()),
-        () = tokio::time::sleep(LOGIN_TIMEOUT) => Login::Failed(
-            io::ErrorKind::TimedOut,
-            advice::of_slow_login(&master.target, LOGIN_TIMEOUT),
-        ),
+        () = tokio::time::sleep(LOGIN_TIMEOUT) => {
+            let message = advice::of_slow_login(&master.target, LOGIN_TIMEOUT);
+            Login::Failed(Arc::new(io::Error::new(io::ErrorKind::TimedOut, message)))
+        }
     };
     match &login {
-        Login::Failed(kind, message) if !is_silence(*kind) => {
-            master.throttle.rejected(*kind, message.clone());
+        Login::Failed(error) if !is_silence(error.kind()) => {
+            master.throttle.rejected(advice::duplicate(error));
         }
         _ => master.throttle.reset(),
     }
@@ -283,7 +283,7 @@ fn of_early_end(ended: &Ended, target: &SshTarget) -> Login {
         return Login::Unsupported;
     }
     let error = ended.error(target);
-    Login::Failed(error.kind(), error.to_string())
+    Login::Failed(Arc::new(error))
 }
 
 async fn wait_for_socket(socket: &Path) {

@@ -224,8 +224,7 @@ impl Ended {
 
     /// Converts the result into an error with advice.
     pub(crate) fn error(&self, target: &SshTarget) -> io::Error {
-        let (kind, message) = advice::of_ssh(&self.stderr, self.code(), target);
-        io::Error::new(kind, message)
+        advice::of_ssh(&self.stderr, self.code(), target)
     }
 }
 

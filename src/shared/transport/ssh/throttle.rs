@@ -16,6 +16,8 @@ use flotilla_runtime::clock;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::advice;
+
 /// The logins to one host that may be in progress. By default sshd admits ten, from all its clients together.
 const SIMULTANEOUS_LOGINS: usize = 2;
 /// The pause after each consecutive rejection, in seconds. The last one repeats. The first ones are short, because a host
@@ -57,7 +59,7 @@ impl Throttle {
         let permit = self.logins.acquire().await.map_err(io::Error::other)?;
         let rejections = self.rejections.lock();
         match rejections.pausing(clock::instant(), Duration::ZERO) {
-            Some(last) => Err(io::Error::new(last.kind, last.message.clone())),
+            Some(last) => Err(advice::duplicate(&last.error)),
             None => Ok(permit),
         }
     }
@@ -75,12 +77,12 @@ impl Throttle {
         let rejections = self.rejections.lock();
         let last = rejections.pausing(clock::instant(), LOGIN_FIRST);
         // Other failures may come from this machine, such as a name that does not resolve.
-        last.is_some_and(|last| matches!(last.kind, ConnectionRefused | ConnectionReset))
+        last.is_some_and(|last| matches!(last.error.kind(), ConnectionRefused | ConnectionReset))
     }
 
     /// Records that the host has refused a connection or a login.
-    pub(super) fn rejected(&self, kind: io::ErrorKind, message: String) {
-        self.rejections.lock().add(kind, message, clock::instant());
+    pub(super) fn rejected(&self, error: io::Error) {
+        self.rejections.lock().add(error, clock::instant());
     }
 
     /// Forgets the rejections, because a login has succeeded or the host has not responded at all.
@@ -98,8 +100,7 @@ struct Rejection {
     /// Its position in the series, from 1.
     number: usize,
     at: Instant,
-    kind: io::ErrorKind,
-    message: String,
+    error: io::Error,
 }
 
 impl Rejections {
@@ -108,12 +109,11 @@ impl Rejections {
         recent.map_or(0, |last| last.number)
     }
 
-    fn add(&mut self, kind: io::ErrorKind, message: String, now: Instant) {
+    fn add(&mut self, error: io::Error, now: Instant) {
         self.0 = Some(Rejection {
             number: self.count(now) + 1,
             at: now,
-            kind,
-            message,
+            error,
         });
     }
 
@@ -152,7 +152,7 @@ mod tests {
                 return false;
             }
             let is_admitted = limit.admits(now);
-            rejections.add(io::ErrorKind::ConnectionRefused, String::new(), now);
+            rejections.add(io::ErrorKind::ConnectionRefused.into(), now);
             is_admitted
         });
         assert_eq!(admitted.map(|at| (at - start).as_secs()), Some(49));
@@ -163,7 +163,7 @@ mod tests {
         let (start, mut rejections) = (clock::instant(), Rejections::default());
         for (seconds, pauses) in [(0, false), (1, true), (5, true), (70, false)] {
             let now = start + Duration::from_secs(seconds);
-            rejections.add(io::ErrorKind::Other, String::new(), now);
+            rejections.add(io::ErrorKind::Other.into(), now);
             let last = rejections.pausing(now, LOGIN_FIRST);
             assert_eq!(last.is_some(), pauses, "at {seconds}");
         }
