@@ -15,6 +15,7 @@ use super::request::set_body;
 use crate::Proxy;
 use crate::docker::swarm::{REGISTRY_AUTH, find_service, find_task};
 use crate::forward::exchange::Exchange;
+use crate::forward::reply;
 use crate::server::node_scope::is_swarm_path;
 
 /// Fails for a swarm request while services are off. An engine would respond, and may be in a swarm of its own.
@@ -102,9 +103,7 @@ pub(super) async fn limit_to_scaling(
         .view(|view| find_service(view, exchange.name()).cloned())?;
     // The spec must be the one that the client has seen, and stay so until the commit.
     if query.text("version") != found.version.to_string() && !exchange.attempt.is_repeated {
-        return Err(ApiError::internal(
-            flotilla_state::Refusal::OutOfSequence.to_string(),
-        ));
+        return Err(reply::out_of_sequence());
     }
     let spec = operator::scaled_or_restarted(&found.spec.text, &exchange.read_body().await?)?;
     set_body(exchange, spec);

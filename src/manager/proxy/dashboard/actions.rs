@@ -9,12 +9,12 @@ use api_compat::protocol::query::Query;
 use flotilla_dashboard::{Action, NewWorkload, edit, link};
 use flotilla_model::admin_api;
 use flotilla_model::parse::read_duration;
-use flotilla_state::Refusal;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::screens::{find_node, find_project, find_service};
 use super::visitor::{Visitor, escaped};
+use crate::forward::reply;
 
 /// Maximum number of attempts to update a service.
 const UPDATE_TRIES: usize = 4;
@@ -156,10 +156,7 @@ async fn replace_spec(visitor: &Visitor, name: &str, options: &str, change: Chan
     let path = format!("/services/{}", find_service(visitor, name)?.id);
     let mut outcome = try_update(visitor, &path, options, change).await;
     for _ in 1..UPDATE_TRIES {
-        if outcome
-            .as_ref()
-            .is_err_and(|error| error.message.contains(&Refusal::OutOfSequence.to_string()))
-        {
+        if outcome == Err(reply::out_of_sequence()) {
             outcome = try_update(visitor, &path, options, change).await;
         }
     }

@@ -128,10 +128,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
             | Refusal::PortOwned { .. }
             | Refusal::IssuerRevoked),
         ) => ApiError::forbidden(refusal.to_string()),
-        // Matches the engine's status.
-        flotilla_control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
-            ApiError::internal(refusal.to_string())
-        }
+        flotilla_control::Error::Refused(Refusal::OutOfSequence) => out_of_sequence(),
         flotilla_control::Error::Rescheduled { .. } => ApiError::conflict(error.to_string()),
         flotilla_control::Error::Refused(refusal) => ApiError::conflict(refusal.to_string()),
         flotilla_control::Error::Engine(error) => from_engine(error),
@@ -150,6 +147,11 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         }
         flotilla_control::Error::Outcome(error) => ApiError::internal(error.to_string()),
     }
+}
+
+/// Returns the error for an update of an object that has changed since the client read it. The status is the engine's.
+pub(crate) fn out_of_sequence() -> ApiError {
+    ApiError::internal(Refusal::OutOfSequence.to_string())
 }
 
 /// Converts the scheduler's rejection into the client's error.

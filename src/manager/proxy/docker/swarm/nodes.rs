@@ -183,7 +183,7 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
         if exchange.attempt.is_repeated && matches_request {
             return Ok(reply::status(StatusCode::OK));
         }
-        return Err(ApiError::internal("update out of sequence"));
+        return Err(reply::out_of_sequence());
     }
     let gone = |key: &&String| !wanted.labels.contains_key(*key);
     let mut change = NodeChange {
