@@ -27,9 +27,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::config::{Config, Dashboard, Listen, Names};
 use crate::systemd;
 
-/// How long a manager that stops tries to commit the last entries of the history.
-const HISTORY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
-
 /// A fatal error of a manager.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -219,25 +216,15 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
     }
     let outcome = wait_for_shutdown(&managers).await;
     crate::systemd::notify_stopping(config.drain);
-    tracing::info!(
-        open = proxy.open().count(),
-        "stopping: waiting for requests in progress"
-    );
-    let _ = tokio::time::timeout(HISTORY_TIMEOUT, manager.core.store_history()).await;
-    if !manager.core.is_alone()
-        && managers.leads()
-        && let Err(error) = managers.step_down().await
-    {
-        tracing::warn!(%error, "leadership transfer failed during shutdown");
-    }
-    let unfinished = tasks.stop_and_wait(proxy.open().none(), config.drain).await;
-    if unfinished > 0 {
-        tracing::warn!(
-            tasks = unfinished,
-            connections = proxy.open().count(),
-            "stopped with work in progress"
-        );
-    }
+    let step_down = async {
+        if !manager.core.is_alone()
+            && managers.leads()
+            && let Err(error) = managers.step_down().await
+        {
+            tracing::warn!(%error, "leadership transfer failed during shutdown");
+        }
+    };
+    assembly.stop(&proxy, step_down, config.drain).await;
     audit.close();
     manager.core.shut_down().await;
     outcome

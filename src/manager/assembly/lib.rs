@@ -7,6 +7,7 @@
 //! **Invariant**: each piece is complete when it is created, and refers only to the pieces before it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_control::{Core, Error, LocalIngress, Log, Manager, StateSource};
 use flotilla_ingress::{HostPorts, IngressServer, Listeners};
@@ -15,6 +16,9 @@ use flotilla_proxy::Proxy;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_transport::DialFactory;
 use tracing::info_span;
+
+/// How long a manager that stops tries to commit the last entries of the history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What connects a manager to the world around it.
 pub struct Parts {
@@ -31,7 +35,7 @@ pub struct Parts {
 }
 
 /// A manager that is not connected to its nodes yet, and serves no clients.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Assembly {
     /// The control plane.
     pub manager: Arc<Manager>,
@@ -90,5 +94,30 @@ impl Assembly {
         let sockets = flotilla_proxy::serve_scoped_sockets(Arc::clone(&proxy), tasks.stopping());
         tasks.spawn_until_stopped(info_span!("scoped sockets"), sockets);
         proxy
+    }
+
+    /// Hands the leadership over with `step_down`, and stops all tasks. Requests in progress get `grace_period` to finish. The
+    /// caller then closes the log.
+    pub async fn stop(
+        &self,
+        proxy: &Proxy,
+        step_down: impl Future<Output = ()>,
+        grace_period: Duration,
+    ) {
+        let open = proxy.open();
+        tracing::info!(
+            open = open.count(),
+            "stopping: waiting for requests in progress"
+        );
+        let _ = tokio::time::timeout(HISTORY_TIMEOUT, self.manager.core.store_history()).await;
+        step_down.await;
+        let unfinished = self.tasks.stop_and_wait(open.none(), grace_period).await;
+        if unfinished > 0 {
+            tracing::warn!(
+                tasks = unfinished,
+                connections = open.count(),
+                "stopped with work in progress"
+            );
+        }
     }
 }
