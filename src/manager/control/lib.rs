@@ -52,7 +52,7 @@ pub use crate::agents::Agents;
 pub use crate::agents::socket_links::SocketClient;
 pub use crate::autoscaling::Autoscaler;
 pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};
-pub use crate::background::Background;
+pub use crate::background::{Background, Periodic};
 pub use crate::cleanup::Cleanup;
 pub use crate::containers::Containers;
 pub use crate::containers::create::Created;

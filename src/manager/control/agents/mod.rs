@@ -101,6 +101,7 @@ pub(crate) struct IngressChecks<'a>(pub(crate) &'a Agents);
 
 impl Periodic for IngressChecks<'_> {
     const NAME: &'static str = "ingress-checks";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         self.0.interval(CHECK_INTERVAL)

@@ -77,6 +77,7 @@ impl<'a> Autoscaling<'a> {
 
 impl Periodic for Autoscaling<'_> {
     const NAME: &'static str = "autoscaling";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         TICK

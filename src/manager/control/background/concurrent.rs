@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use flotilla_runtime::clock;
-use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 
 use super::Background;
@@ -80,6 +80,13 @@ impl<W: Clone + Ord> WorkAttempts<W> {
             .retain(|_, attempt| attempt.running_since.is_some());
     }
 
+    /// Lets an item begin at once, unless it is running.
+    pub(super) fn end_delay(&self, work: &W) {
+        if let Some(attempt) = self.0.lock().get_mut(work) {
+            attempt.not_before = None;
+        }
+    }
+
     /// Forgets the items that are no longer due, and begins up to `limit` of the others.
     fn begin(&self, due: Vec<W>, limit: usize, now: Instant) -> Vec<W> {
         let mut attempts = self.0.lock();
@@ -125,6 +132,8 @@ impl Background {
                 Some(()) = retry => {}
                 () = changed => {}
             }
+            // A pass looks at all items, so one serves all that have finished by now.
+            while let Some(Some(())) = running.next().now_or_never() {}
         }
     }
 

@@ -4,10 +4,12 @@
 //! | --- | --- |
 //! | [`Periodic`] | one pass over everything, repeated after a pause |
 //! | [`Concurrent`] | separate items of work, each with its own retries |
+//! | [`Converging`] | objects that are brought to planned targets, which requests can wait for |
 //!
 //! **Invariant**: the driver owns the loop and the timers. A task only decides and acts.
 
 mod concurrent;
+mod converging;
 #[cfg(test)]
 mod tests;
 
@@ -19,20 +21,26 @@ use flotilla_model::admin_api::{BackgroundFailure, BackgroundTask};
 use flotilla_runtime::clock;
 use parking_lot::Mutex;
 
-use crate::Error;
-
 pub(crate) use self::concurrent::{Attempt, Concurrent, WorkAttempts};
+pub(crate) use self::converging::{Converging, Rounds, Targets};
 
 /// A task that makes one pass at a time. Its fields hold what one pass leaves for the next.
-pub(crate) trait Periodic: Send {
+pub trait Periodic: Send {
     /// The name in the list of background tasks.
     const NAME: &'static str;
+    /// The failure of a pass.
+    type Error: Display;
 
     /// Returns the pause before the next pass, including the first.
     fn pause(&self) -> Duration;
 
+    /// Waits until the next pass is due. A task that follows signals waits for one, and batches them during its pause.
+    fn until_due(&mut self) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(self.pause())
+    }
+
     /// Makes one pass. It logs each failure with its object, continues with the other objects, and returns the last failure.
-    fn run(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
+    fn run(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
 /// The driver of a manager's background tasks.
@@ -48,10 +56,10 @@ impl Background {
     }
 
     /// Repeats a task until the future is dropped.
-    pub(crate) async fn repeat<T: Periodic>(&self, mut task: T) {
+    pub async fn repeat<T: Periodic>(&self, mut task: T) {
         self.register(T::NAME);
         loop {
-            tokio::time::sleep(task.pause()).await;
+            task.until_due().await;
             let began = clock::instant();
             // Boxed, so that a task needs little memory between its passes.
             let outcome = Box::pin(task.run()).await;
@@ -65,12 +73,7 @@ impl Background {
     }
 
     /// Records a run that has just ended.
-    pub(crate) fn record<T, E: Display>(
-        &self,
-        name: &'static str,
-        began: Instant,
-        outcome: &Result<T, E>,
-    ) {
+    pub(crate) fn record<T, E: Display>(&self, name: &'static str, began: Instant, outcome: &Result<T, E>) {
         let (now, duration) = (clock::now(), clock::instant().duration_since(began));
         self.update(name, |task| {
             task.runs += 1;

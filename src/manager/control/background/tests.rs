@@ -1,9 +1,11 @@
 use std::collections::BTreeSet;
 
+use flotilla_runtime::wait::either;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use crate::Error;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -16,6 +18,7 @@ struct Flaky(u32);
 
 impl Periodic for Flaky {
     const NAME: &'static str = "flaky";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         SECOND * 10
@@ -77,7 +80,7 @@ impl Items {
     /// Drives the items while `script` runs, and returns the log.
     async fn during(&self, script: impl Future<Output = ()>) -> Vec<(&'static str, u64)> {
         let (background, attempts) = (Background::default(), WorkAttempts::default());
-        flotilla_runtime::wait::either(background.drive(self, &attempts), script).await;
+        either(background.drive(self, &attempts), script).await;
         self.log.lock().clone()
     }
 }
@@ -153,4 +156,126 @@ async fn an_item_that_is_due_again_loses_its_delay_but_never_runs_twice_at_once(
         ("broken", 5),
     ];
     assert_eq!(items.during(script).await, expected);
+}
+
+/// Takes a second for each attempt. Target 0 fails, and is retried after ten seconds.
+#[derive(Default)]
+struct Settings {
+    targets: Targets<char, u8>,
+    applied: Mutex<Vec<(char, u8)>>,
+}
+
+impl Converging for Settings {
+    const NAME: &'static str = "settings";
+    type Object = char;
+    type Target = u8;
+    type Progress = ();
+
+    async fn apply(&self, object: &char, target: &u8) -> Result<(), Error> {
+        sleep(SECOND).await;
+        self.applied.lock().push((*object, *target));
+        if *target == 0 { Err(failure()) } else { Ok(()) }
+    }
+
+    fn delay(&self, _: &u8, outcome: &Result<(), Error>, _: Duration) -> Option<Duration> {
+        outcome.is_err().then_some(SECOND * 10)
+    }
+}
+
+impl Settings {
+    /// Runs the task beside a script, and returns its attempts.
+    async fn during(&self, script: impl Future) -> Vec<(char, u8)> {
+        let background = Background::default();
+        either(background.converge(self, &self.targets), script).await;
+        self.applied.lock().clone()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_target_is_retried_until_a_new_one_ends_the_delay() {
+    let task = Settings::default();
+    let script = async {
+        task.targets.set('a', 0);
+        sleep(SECOND * 15).await;
+        task.targets.set('a', 1);
+        sleep(SECOND * 2).await;
+        assert_eq!(task.targets.get(&'a'), None);
+    };
+    assert_eq!(task.during(script).await, [('a', 0), ('a', 0), ('a', 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_covers_its_own_targets_and_no_later_ones() {
+    let task = Settings::default();
+    let changes = async {
+        for target in 3.. {
+            sleep(SECOND * 3 / 4).await;
+            task.targets.set('a', target);
+        }
+    };
+    let script = async {
+        task.targets.set('a', 1);
+        sleep(SECOND / 2).await;
+        task.targets.set('a', 2);
+        task.targets.set('b', 0);
+        either(task.targets.until_attempted(|_| true), changes).await;
+    };
+    assert_eq!(task.during(script).await, [('a', 1), ('b', 0), ('a', 2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_target_finishes_its_attempt_and_gets_no_other() {
+    let task = Settings::default();
+    let script = async {
+        task.targets.set('a', 0);
+        sleep(SECOND / 2).await;
+        task.targets.retain(.., |_| false);
+        sleep(SECOND * 30).await;
+    };
+    assert_eq!(task.during(script).await, [('a', 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_when_its_target_is_dropped_during_a_retry() {
+    let task = Settings::default();
+    let script = async {
+        task.targets.set('a', 0);
+        sleep(SECOND * 23 / 2).await;
+        task.targets.set('a', 1);
+        let wait = tokio::time::timeout(SECOND, task.targets.until_attempted(|_| true));
+        let (waited, ()) = tokio::join!(biased; wait, async { task.targets.retain(.., |_| false) });
+        assert!(waited.is_ok());
+    };
+    assert_eq!(task.during(script).await, [('a', 0), ('a', 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_covers_a_running_retry_of_the_same_target() {
+    let task = Settings::default();
+    let script = async {
+        task.targets.set('a', 0);
+        sleep(SECOND * 23 / 2).await;
+        task.targets.set_unless_running('a', 0, u8::eq);
+        task.targets.until_attempted(|_| true).await;
+    };
+    assert_eq!(task.during(script).await, [('a', 0), ('a', 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_serves_only_the_requests_before_it() {
+    let rounds = Rounds::default();
+    let planner = async {
+        loop {
+            rounds.until_requested().await;
+            rounds.run(sleep(SECOND)).await;
+        }
+    };
+    let began = clock::instant();
+    let script = async {
+        rounds.request();
+        sleep(SECOND / 2).await;
+        rounds.until_planned().await;
+    };
+    either(planner, script).await;
+    assert_eq!(clock::instant() - began, SECOND * 2);
 }

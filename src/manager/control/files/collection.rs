@@ -53,6 +53,7 @@ impl<'a> Collection<'a> {
 
 impl Periodic for Collection<'_> {
     const NAME: &'static str = "upload-collection";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         INTERVAL

@@ -19,6 +19,7 @@ pub(super) struct Replication<'a>(pub(super) &'a Files);
 
 impl Periodic for Replication<'_> {
     const NAME: &'static str = "upload-replication";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         INTERVAL

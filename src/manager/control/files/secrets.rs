@@ -44,6 +44,7 @@ impl<'a> SecretRestoration<'a> {
 
 impl Periodic for SecretRestoration<'_> {
     const NAME: &'static str = "secret-restoration";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         POLL_INTERVAL

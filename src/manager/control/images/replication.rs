@@ -21,6 +21,7 @@ pub(crate) struct Replication<'a>(pub(crate) &'a Arc<Images>);
 
 impl Periodic for Replication<'_> {
     const NAME: &'static str = "image-replication";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         POLL_INTERVAL

@@ -38,6 +38,7 @@ impl<'a> FailedTaskLogs<'a> {
 
 impl Periodic for FailedTaskLogs<'_> {
     const NAME: &'static str = "failed-task-logs";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         POLL_INTERVAL

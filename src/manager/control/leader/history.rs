@@ -49,6 +49,7 @@ pub(super) struct HistoryBatches<'a>(pub(super) &'a Core);
 
 impl Periodic for HistoryBatches<'_> {
     const NAME: &'static str = "history";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         BATCH_INTERVAL

@@ -37,6 +37,7 @@ pub(crate) struct OverlayChecks<'a>(pub(crate) &'a Networks);
 
 impl Periodic for OverlayChecks<'_> {
     const NAME: &'static str = "overlay-checks";
+    type Error = crate::Error;
 
     fn pause(&self) -> Duration {
         CHECK_INTERVAL

@@ -185,6 +185,7 @@ impl<'a> AutoRebalance<'a> {
 
 impl Periodic for AutoRebalance<'_> {
     const NAME: &'static str = "rebalancing";
+    type Error = Error;
 
     fn pause(&self) -> Duration {
         if self.is_moving {

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_control::Periodic;
 use flotilla_model::Backoff;
 use flotilla_model::admin_api::Alert;
-use flotilla_model::monitoring_settings::{AlertFormat, Webhook};
+use flotilla_model::monitoring_settings::{AlertFormat, MonitoringSettings, Webhook};
 use flotilla_planner::alerts::messages::{self, Notification, Writer};
 use flotilla_runtime::clock;
 use flotilla_state::monitoring::MonitoringStep;
@@ -31,35 +32,67 @@ struct Progress {
     period: Option<(Duration, u64)>,
 }
 
+/// The background task that sends one message in each pass.
+struct Delivery<'a> {
+    alerter: &'a Alerter,
+    progress: Progress,
+    /// The settings of the last pass.
+    settings: MonitoringSettings,
+    /// True if another message may be due at once.
+    has_more: bool,
+    /// The number of failed passes in a row.
+    failures: u32,
+}
+
+impl Periodic for Delivery<'_> {
+    const NAME: &'static str = "alert-webhook";
+    type Error = DeliveryError;
+
+    fn pause(&self) -> Duration {
+        match self.failures {
+            0 if self.has_more => Duration::ZERO,
+            0 => POLL_INTERVAL,
+            failures => BACKOFF.delay(failures),
+        }
+    }
+
+    async fn until_due(&mut self) {
+        if self.failures == 0 {
+            return tokio::time::sleep(self.pause()).await;
+        }
+        let core = &self.alerter.manager.core;
+        let is_changed = core.until_state(|now| now.policy().monitoring != self.settings);
+        let _ = tokio::time::timeout(self.pause(), is_changed).await;
+    }
+
+    async fn run(&mut self) -> Result<(), DeliveryError> {
+        let alerter = self.alerter;
+        self.settings = alerter.manager.cluster().policy().monitoring.clone();
+        let sent = match self.settings.webhook() {
+            Some((webhook, format)) => alerter.send_next(webhook, format, &mut self.progress).await,
+            None => Ok(false),
+        };
+        *alerter.delivery_problem.lock() = sent.as_ref().err().map(ToString::to_string);
+        self.failures = if sent.is_ok() { 0 } else { self.failures + 1 };
+        if let (Err(why), 1) = (&sent, self.failures) {
+            tracing::warn!(%why, "failed to reach the alert webhook; retrying");
+        }
+        self.has_more = sent?;
+        Ok(())
+    }
+}
+
 impl Alerter {
     /// Runs until it is cancelled.
     pub(super) async fn deliver(self: Arc<Self>) {
-        let (mut progress, mut failures) = (Progress::default(), 0);
-        loop {
-            let settings = self.manager.cluster().policy().monitoring.clone();
-            let sent = match settings.webhook() {
-                Some((webhook, format)) => {
-                    Box::pin(self.send_next(webhook, format, &mut progress)).await
-                }
-                None => Ok(false),
-            };
-            *self.delivery_problem.lock() = sent.as_ref().err().map(ToString::to_string);
-            failures = if sent.is_ok() { 0 } else { failures + 1 };
-            match sent {
-                Ok(true) => {}
-                Ok(false) => tokio::time::sleep(POLL_INTERVAL).await,
-                Err(why) => {
-                    if failures == 1 {
-                        tracing::warn!(%why, "failed to reach the alert webhook; retrying");
-                    }
-                    let is_changed = self
-                        .manager
-                        .core
-                        .until_state(|now| now.policy().monitoring != settings);
-                    let _ = tokio::time::timeout(BACKOFF.delay(failures), is_changed).await;
-                }
-            }
-        }
+        let task = Delivery {
+            alerter: &self,
+            progress: Progress::default(),
+            settings: MonitoringSettings::default(),
+            has_more: true,
+            failures: 0,
+        };
+        self.manager.core.background.repeat(task).await;
     }
 
     /// Sends the message that is due. Returns true if another may follow at once.

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use api_compat::extensions::labels;
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::ingress_spec::Tls;
-use flotilla_control::{Leader, Leadership};
+use flotilla_control::{Error, Leader, Periodic};
 use flotilla_model::{FileId, NodeId, ServiceFile, ServiceId, Task};
 use flotilla_planner::acme;
 use flotilla_planner::alerts::{Expiry, Facts, NO_LEADER, Tracker, conditions};
 use flotilla_planner::scheduler::{Scheduler, Survival};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
+use flotilla_state::monitoring::MonitoringStep;
 use jiff::{SignedDuration, Timestamp};
 
 use super::Alerter;
@@ -37,29 +38,51 @@ struct Memory {
     certificates: BTreeMap<FileId, (String, Expiry)>,
 }
 
+/// The background task that raises and ends alerts.
+struct Evaluation<'a> {
+    alerter: &'a Alerter,
+    memory: Option<Memory>,
+    /// The time that finding the conditions took in the last round.
+    duration: Duration,
+    /// When this manager last knew a leader.
+    last_led: Instant,
+}
+
+impl Periodic for Evaluation<'_> {
+    const NAME: &'static str = "alerts";
+    type Error = Error;
+
+    fn pause(&self) -> Duration {
+        (self.duration * PAUSE_FACTOR).clamp(INTERVAL, LONGEST_PAUSE)
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let (alerter, core) = (self.alerter, &self.alerter.manager.core);
+        alerter.watch_leader(&mut self.last_led);
+        let Some(term) = core.monitoring_term() else {
+            (self.memory, self.duration) = (None, Duration::ZERO);
+            return Ok(());
+        };
+        self.memory.take_if(|memory| memory.term != term.began());
+        let memory = self.memory.get_or_insert_with(|| Memory::new(term.began()));
+        let step;
+        (step, self.duration) = alerter.decide(memory).await;
+        let Some(step) = step else { return Ok(()) };
+        let committed = core.step_monitoring(&term, step).await;
+        committed.inspect_err(|error| tracing::debug!(%error, "failed to commit alerts"))
+    }
+}
+
 impl Alerter {
     /// Runs until it is cancelled.
     pub(super) async fn evaluate(self: Arc<Self>) {
-        let (mut memory, mut pause) = (None::<Memory>, INTERVAL);
-        let mut last_led = clock::instant();
-        loop {
-            tokio::time::sleep(pause).await;
-            self.watch_leader(&mut last_led);
-            memory.take_if(|it| {
-                self.manager
-                    .core
-                    .monitoring_term()
-                    .is_none_or(|term| term.began() != it.term)
-            });
-            pause = match self.manager.core.monitoring_term() {
-                Some(term) => {
-                    let memory = memory.get_or_insert_with(|| Memory::new(term.began()));
-                    let worked = Box::pin(self.round(&term, memory)).await;
-                    (worked * PAUSE_FACTOR).clamp(INTERVAL, LONGEST_PAUSE)
-                }
-                None => INTERVAL,
-            };
-        }
+        let task = Evaluation {
+            alerter: &self,
+            memory: None,
+            duration: Duration::ZERO,
+            last_led: clock::instant(),
+        };
+        self.manager.core.background.repeat(task).await;
     }
 
     fn watch_leader(&self, last_led: &mut Instant) {
@@ -80,8 +103,8 @@ impl Alerter {
         }
     }
 
-    /// Returns the time that finding the conditions has taken.
-    async fn round(&self, term: &Leadership, memory: &mut Memory) -> Duration {
+    /// Returns the change of the alerts, and the time that finding the conditions has taken.
+    async fn decide(&self, memory: &mut Memory) -> (Option<MonitoringStep>, Duration) {
         let cluster = self.manager.cluster();
         if clock::instant() >= memory.slow_facts_due {
             memory.slow_facts_due = clock::deadline(SLOW_INTERVAL);
@@ -108,13 +131,7 @@ impl Alerter {
         let step = memory
             .tracker
             .update(&cluster, found, began.duration_since(memory.term));
-        let worked = clock::instant().duration_since(began);
-        if let Some(step) = step
-            && let Err(error) = self.manager.core.step_monitoring(term, step).await
-        {
-            tracing::debug!(%error, "failed to commit alerts");
-        }
-        worked
+        (step, clock::instant().duration_since(began))
     }
 
     fn pending(&self, cluster: &Cluster) -> BTreeMap<ServiceId, String> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_control::Manager;
+use flotilla_control::{Manager, Periodic};
 use flotilla_engine::Fleet;
 use flotilla_model::ManagerId;
 use flotilla_planner::graphs::{
@@ -35,6 +35,44 @@ pub struct Graphs {
     manager: Arc<Manager>,
     fleet: Arc<Fleet>,
     store: Arc<Store>,
+}
+
+/// The background task that copies the frames that only other managers have. The leader then adds the averages that are due.
+struct Replication<'a>(&'a Graphs);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the graphs of manager {0} could not be copied")]
+struct NotCopied(ManagerId);
+
+impl Periodic for Replication<'_> {
+    const NAME: &'static str = "graph-replication";
+    type Error = NotCopied;
+
+    fn pause(&self) -> Duration {
+        COPY_INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), NotCopied> {
+        let (graphs, core) = (self.0, &self.0.manager.core);
+        if core.cluster().feature_level() < MONITORING {
+            return Ok(());
+        }
+        let (now, mut outcome) = (clock::now().as_second(), Ok(()));
+        graphs.with_store(move |store| store.make_room(now)).await;
+        for manager in core.other_managers() {
+            outcome = graphs
+                .copy_from(manager)
+                .await
+                .ok_or(NotCopied(manager))
+                .and(outcome);
+        }
+        if core.monitoring_term().is_some() {
+            graphs
+                .with_store(move |store| store.add_averages(now))
+                .await;
+        }
+        outcome
+    }
 }
 
 impl Graphs {
@@ -78,22 +116,13 @@ impl Graphs {
         self.with_store(move |store| store.read(id)).await
     }
 
-    /// Copies the frames that only other managers have. The leader then adds the averages that are due.
+    /// Runs until it is cancelled.
     async fn maintain(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(COPY_INTERVAL).await;
-            if self.manager.cluster().feature_level() < MONITORING {
-                continue;
-            }
-            let now = clock::now().as_second();
-            self.with_store(move |store| store.make_room(now)).await;
-            for manager in self.manager.core.other_managers() {
-                self.copy_from(manager).await;
-            }
-            if self.manager.core.monitoring_term().is_some() {
-                self.with_store(move |store| store.add_averages(now)).await;
-            }
-        }
+        self.manager
+            .core
+            .background
+            .repeat(Replication(&self))
+            .await;
     }
 
     /// Stops at the first failure.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_compat::extensions::labels;
+use flotilla_control::Periodic;
 use flotilla_engine::{Host, Reading};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, ManagerId, NodeId, ServiceId, Traffic};
@@ -33,24 +34,59 @@ struct Counters {
     traffic: BTreeMap<ManagerId, (Instant, BTreeMap<ServiceId, Traffic>)>,
 }
 
-impl Graphs {
-    /// Adds a frame per interval while this manager leads. Runs until it is cancelled.
-    pub(super) async fn sample(self: Arc<Self>) {
-        let (mut counters, mut last) = (Counters::default(), clock::instant());
+/// The background task that adds a frame per interval while this manager leads.
+struct Sampling<'a> {
+    graphs: &'a Graphs,
+    counters: Counters,
+    /// When the last frame was begun.
+    last: Instant,
+}
+
+impl Periodic for Sampling<'_> {
+    const NAME: &'static str = "graph-sampling";
+    type Error = NotStored;
+
+    fn pause(&self) -> Duration {
+        POLL_INTERVAL
+    }
+
+    /// Follows the setting, so that a shorter interval takes effect at once.
+    async fn until_due(&mut self) {
+        let manager = &self.graphs.manager;
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let interval = self.manager.cluster().policy().monitoring.sample_interval;
-            match interval.filter(|_| self.manager.core.monitoring_term().is_some()) {
-                None => counters = Counters::default(),
-                Some(interval) if clock::instant() + POLL_INTERVAL / 2 < last + interval => {}
-                Some(_) => {
-                    last = clock::instant();
-                    let frame = Box::pin(self.round(&mut counters)).await.encode();
-                    let id = FrameId::measured(clock::now().as_second());
-                    self.with_store(move |store| store.write(id, &frame)).await;
-                }
+            tokio::time::sleep(self.pause()).await;
+            let interval = manager.cluster().policy().monitoring.sample_interval;
+            match interval.filter(|_| manager.core.monitoring_term().is_some()) {
+                None => self.counters = Counters::default(),
+                Some(interval) if clock::instant() + POLL_INTERVAL / 2 < self.last + interval => {}
+                Some(_) => return,
             }
         }
+    }
+
+    async fn run(&mut self) -> Result<(), NotStored> {
+        self.last = clock::instant();
+        let frame = self.graphs.round(&mut self.counters).await.encode();
+        let id = FrameId::measured(clock::now().as_second());
+        let stored = self.graphs.with_store(move |store| store.write(id, &frame));
+        stored.await.ok_or(NotStored)
+    }
+}
+
+/// The store has logged the cause.
+#[derive(Debug, thiserror::Error)]
+#[error("a sample could not be stored: see the manager's log")]
+struct NotStored;
+
+impl Graphs {
+    /// Runs until it is cancelled.
+    pub(super) async fn sample(self: Arc<Self>) {
+        let task = Sampling {
+            graphs: &self,
+            counters: Counters::default(),
+            last: clock::instant(),
+        };
+        self.manager.core.background.repeat(task).await;
     }
 
     async fn round(&self, counters: &mut Counters) -> Frame {
