@@ -66,7 +66,7 @@ impl Core {
         };
         self.view(|view| started.check_nodes(view))?;
         term.agents.jobs.lock().insert(id, (node, job));
-        term.agents.requested.send_modify(|number| *number += 1);
+        term.agents.rounds.request();
         Ok(started)
     }
 }
@@ -113,9 +113,6 @@ impl KeeperJob<'_> {
 impl Drop for KeeperJob<'_> {
     fn drop(&mut self) {
         self.term.agents.jobs.lock().remove(&self.id);
-        self.term
-            .agents
-            .requested
-            .send_modify(|number| *number += 1);
+        self.term.agents.rounds.request();
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `rounds` | the leader's loop: plans, and starts the syncs that are due |
+//! | `planning` | plans the targets of all agents |
 //! | `sync` | configures, creates and removes the agents of one node |
+//! | `wakeups` | waits for the clients of services that are scaled to zero |
 //! | `tracker` | what the leader knows about each agent; waiting for updates |
 //! | `queries` | reports on demand |
 //! | `jobs` | work for keepers |
@@ -12,12 +13,13 @@
 //! **Invariant**: a slow node delays no other node's configuration.
 
 pub(crate) mod jobs;
+mod planning;
 pub(crate) mod queries;
-mod rounds;
 pub(crate) mod socket_links;
 mod stops;
 mod sync;
 pub(crate) mod tracker;
+mod wakeups;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +31,12 @@ use flotilla_runtime::KeyedLock;
 use parking_lot::Mutex;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use crate::background::Periodic;
+use self::planning::AgentPlanning;
+use self::sync::AgentSyncs;
+use self::wakeups::Wakeups;
+use crate::background::{Periodic, WorkAttempts};
 use crate::leader::RELAY_KEY;
+use crate::leader::term::Term;
 use crate::{Autoscaler, Core, Error};
 
 pub(crate) use self::sync::remove_all;
@@ -58,6 +64,26 @@ impl Agents {
             creating: KeyedLock::default(),
             socket_clients: socket_links::SocketClients::new(core),
         })
+    }
+
+    /// Maintains the agents until the term ends.
+    pub(crate) async fn maintain(self: Arc<Self>, term: Arc<Term>) {
+        let (agents, term, background) = (&*self, &*term, &self.core.background);
+        let (syncs, wakeups) = (AgentSyncs { agents, term }, Wakeups { agents, term });
+        let long_polls = WorkAttempts::default();
+        let tasks = async {
+            tokio::select! {
+                biased;
+                () = background.repeat(AgentPlanning::new(agents, term)) => {}
+                () = background.converge(&syncs, &term.agents.targets) => {}
+                () = background.drive(&wakeups, &long_polls) => {}
+            }
+        };
+        term.tasks.stopping().run(Box::pin(tasks)).await;
+        self.autoscaler
+            .node_traffic
+            .lock()
+            .retain(|_| false, |_| true);
     }
 
     /// Returns the token with which processes on a node's host hand sockets to each other.

@@ -8,19 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_engine::{Host, Removal, StartOutcome};
 use flotilla_model::inventory::{AgentId, RunState};
-use flotilla_model::{ClusterId, ContainerId, Key};
+use flotilla_model::{Backoff, ClusterId, ContainerId, Key, NodeId};
 use flotilla_planner::agents::lifecycle::{Goal, Step, next_step};
-use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status, sockets};
+use flotilla_planner::agents::{
+    self, Configuration, REPORT_REQUEST, Report, Status, keeper, sockets,
+};
 use flotilla_planner::overlay::Program;
 use flotilla_planner::view::{View, overlay};
 use flotilla_protocol::agent::{Kind, Phase, Secret};
 use flotilla_protocol::keeper::own_volume;
-use flotilla_runtime::clock;
 use http::StatusCode;
 
 use super::Agents;
-use super::queries::{TIMEOUT, exchange};
+use super::queries::{MAX_CONCURRENCY, TIMEOUT, exchange};
 use crate::Error;
+use crate::background::Converging;
 use crate::leader::term::Term;
 use crate::networks::{import_image, prune_images};
 
@@ -34,9 +36,13 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_SECONDS: u8 = 5;
 /// Timeout for a node with a keeper, whose volume may be large.
 const KEEPER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long one request waits for a client of a service that is scaled to zero.
-const LONG_POLL: Duration = Duration::from_secs(30);
-/// The pause after a long poll that ends early.
+/// The interval between syncs of a settled node, which collect its traffic counters.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay between syncs while connections drain or an agent starts.
+const POLL: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// The delay after an error.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+/// The interval at which a keeper is polled while it gives up its leases.
 const POLL_DELAY: Duration = Duration::from_millis(500);
 
 /// The desired state.
@@ -46,21 +52,77 @@ pub(super) struct Target {
     pub(super) goal: Goal,
     /// The configuration and its hash.
     pub(super) configuration: Option<(u64, Arc<Configuration>)>,
+    /// The agents' containers when this was planned.
+    pub(super) containers: Vec<(ContainerId, RunState)>,
+}
+
+impl Target {
+    /// Returns the configuration.
+    pub(super) fn configuration(&self) -> Option<&Configuration> {
+        Some(&self.configuration.as_ref()?.1)
+    }
+
+    /// Returns true if a sync for one of these targets would do the same as for the other.
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        let hash = |target: &Self| target.configuration.as_ref().map(|(hash, _)| *hash);
+        (self.goal, hash(self), &self.containers) == (other.goal, hash(other), &other.containers)
+    }
+}
+
+/// The background task that syncs the agents whose targets are due.
+pub(super) struct AgentSyncs<'a> {
+    pub(super) agents: &'a Agents,
+    pub(super) term: &'a Term,
+}
+
+impl Converging for AgentSyncs<'_> {
+    const NAME: &'static str = "agents";
+    const MAX_CONCURRENCY: usize = MAX_CONCURRENCY;
+    type Object = (Kind, NodeId);
+    type Target = Target;
+    /// False if something is still in progress.
+    type Progress = bool;
+
+    async fn apply(&self, (kind, node): &(Kind, NodeId), target: &Target) -> Result<bool, Error> {
+        let core = &self.agents.core;
+        let host = core
+            .fleet
+            .host(node)
+            .filter(|_| core.cluster().node(*node).is_some());
+        let Some(host) = host else {
+            return Ok(true);
+        };
+        let synced = self.agents.sync(self.term, &host, target).await;
+        synced.inspect_err(|error| tracing::warn!(%kind, node = %host.info.name, %error, "failed to reconcile an agent"))
+    }
+
+    fn delay(
+        &self,
+        target: &Target,
+        outcome: &Result<bool, Error>,
+        previous: Duration,
+    ) -> Option<Duration> {
+        let longer = |backoff: Backoff| backoff.after(previous).max(backoff.initial);
+        let interval = match target.configuration() {
+            Some(Configuration::Keeper(configuration)) => keeper::poll_interval(configuration),
+            _ => None,
+        };
+        Some(match outcome {
+            Ok(true) => interval.unwrap_or_else(|| self.agents.interval(SYNC_INTERVAL)),
+            Ok(false) => longer(POLL),
+            Err(_) => longer(RETRY),
+        })
+    }
 }
 
 impl Agents {
     /// Configures the agents and takes at most one step. Returns false if something is still in progress.
-    pub(super) async fn sync(
-        &self,
-        term: &Term,
-        host: &Host,
-        target: &Target,
-    ) -> Result<bool, Error> {
+    async fn sync(&self, term: &Term, host: &Host, target: &Target) -> Result<bool, Error> {
         let instances = |view: &View<'_>| term.agents.instances(view, host.info.id, target.kind);
         // Mark first: a container that then needs a socket either waits for this sync, or is in the state read below.
         let mark =
             (target.kind == Kind::Sockets).then(|| term.agents.socket_syncs.mark(host.info.id));
-        let planned = target.configuration.as_ref().map(|(_, it)| &**it);
+        let planned = target.configuration();
         if mark.is_some() && sockets::is_outdated(&self.core.cluster(), host.info.id, planned) {
             return Ok(false);
         }
@@ -82,17 +144,6 @@ impl Agents {
         let _ = tokio::time::timeout(OBSERVE_TIMEOUT, observed).await;
         self.update_all(term, host, target).await?;
         Ok(false)
-    }
-
-    /// Waits for a client of a service that is scaled to zero, and wakes that service.
-    pub(super) async fn wait_for_clients(&self, host: &Host, agent: ContainerId) {
-        let has_clients =
-            |report: &Report| Status::of_ingress(report).is_some_and(|it| !it.waking.is_empty());
-        let earliest = clock::deadline(POLL_DELAY);
-        if let Ok(report) = exchange(host, agent, REPORT_REQUEST, LONG_POLL, &has_clients).await {
-            self.wake(&report);
-        }
-        tokio::time::sleep_until(earliest.into()).await;
     }
 
     /// Updates the newest agent first, so that the older ones report their phase after its takeover.
@@ -206,7 +257,8 @@ impl Agents {
         Ok(confirmed)
     }
 
-    fn wake(&self, report: &Report) {
+    /// Wakes the services for which clients wait at an ingress.
+    pub(super) fn wake(&self, report: &Report) {
         let services = Status::of_ingress(report)
             .into_iter()
             .flat_map(|it| &it.waking);
@@ -324,10 +376,7 @@ pub(crate) async fn remove_all(
 
 /// Returns true if an ingress has connections to containers that get no new ones.
 fn is_draining_tasks(report: &Report, target: &Target) -> bool {
-    match (
-        Status::of_ingress(report),
-        target.configuration.as_ref().map(|(_, it)| &**it),
-    ) {
+    match (Status::of_ingress(report), target.configuration()) {
         (Some(status), Some(Configuration::Ingress(wanted))) => {
             status.in_use.iter().any(|it| !wanted.routes_to(*it))
         }

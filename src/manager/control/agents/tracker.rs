@@ -1,6 +1,4 @@
 //! What the leader knows about the agents, and how other work waits for them.
-//!
-//! **Invariant**: a wait ends once the syncs of the next round have ended, however many later changes arrive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,17 +19,18 @@ use flotilla_runtime::wait::next;
 use parking_lot::Mutex;
 use raft_store::watch;
 
+use super::sync::Target;
 use crate::InProgress;
+use crate::background::{Rounds, Targets};
 
 /// The agents as one term knows them.
 #[derive(Debug)]
 pub(crate) struct AgentTracker {
     pub(super) known: Mutex<BTreeMap<ContainerId, Known>>,
     pub(super) jobs: Mutex<Jobs>,
-    /// The number of the last request for a round.
-    pub(super) requested: watch::Sender<u64>,
-    /// The number up to which requests are served.
-    pub(super) completed: watch::Sender<u64>,
+    pub(super) rounds: Rounds,
+    /// The desired state of the agents of each kind on each node.
+    pub(super) targets: Targets<(Kind, NodeId), Target>,
     /// Signals each report of a keeper.
     pub(super) keeper_reports: watch::Sender<()>,
     /// True if the next round queries every ingress.
@@ -58,8 +57,8 @@ impl Default for AgentTracker {
         Self {
             known: Mutex::default(),
             jobs: Mutex::default(),
-            requested: watch::Sender::new(0),
-            completed: watch::Sender::new(0),
+            rounds: Rounds::default(),
+            targets: Targets::default(),
             keeper_reports: watch::Sender::new(()),
             needs_reports: AtomicBool::new(false),
             links: InProgress::default(),
@@ -71,13 +70,8 @@ impl Default for AgentTracker {
 impl AgentTracker {
     /// Waits until all responsive agents reflect the current state.
     pub(crate) async fn until_updated(&self) {
-        self.requested.send_modify(|number| *number += 1);
-        let number = *self.requested.borrow();
-        let _ = self
-            .completed
-            .subscribe()
-            .wait_for(|it| *it >= number)
-            .await;
+        self.rounds.until_planned().await;
+        self.targets.until_attempted(|_| true).await;
     }
 
     /// Waits until a new tunnel and its peers know each other: one round commits its key, and the next distributes it.
