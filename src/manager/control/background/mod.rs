@@ -68,12 +68,12 @@ impl Background {
     }
 
     /// Lists a task before its first run.
-    pub(crate) fn register(&self, name: &'static str) {
+    fn register(&self, name: &'static str) {
         self.update(name, |_| {});
     }
 
     /// Records a run that has just ended.
-    pub(crate) fn record<T, E: Display>(&self, name: &'static str, began: Instant, outcome: &Result<T, E>) {
+    fn record<T, E: Display>(&self, name: &'static str, began: Instant, outcome: &Result<T, E>) {
         let (now, duration) = (clock::now(), clock::instant().duration_since(began));
         self.update(name, |task| {
             task.runs += 1;

@@ -132,12 +132,11 @@ impl Manager {
     /// Runs the reconciler and the leader's background tasks, until the manager stops.
     async fn work_during(self: &Arc<Self>, term: &Arc<Term>) {
         let background = &self.core.background;
-        let own_term = || Arc::clone(term);
         tokio::select! {
             biased;
-            () = Arc::clone(self).reconcile(own_term(), self.core.tasks.stopping()) => {}
+            () = Arc::clone(self).reconcile(Arc::clone(term), self.core.tasks.stopping()) => {}
             () = background.repeat(Replication(&self.images)) => {}
-            () = Arc::clone(&self.networks).update_switches(own_term()) => {}
+            () = self.networks.maintain_switches(term) => {}
             () = background.repeat(AutoRebalance::new(&self.rescheduler, term)) => {}
             () = background.repeat(Autoscaling::new(&self.autoscaler, term)) => {}
             () = Arc::clone(&self.files).maintain() => {}

@@ -27,7 +27,6 @@ pub(crate) struct Round {
 /// A configuration update for one switch.
 #[derive(Debug)]
 pub(crate) struct Update {
-    pub(crate) network: NetworkId,
     pub(crate) node: NodeId,
     pub(crate) switch: ContainerId,
     /// The configuration without any zone.
@@ -104,7 +103,6 @@ impl Round {
                 ..configuration.clone()
             };
             Some(Update {
-                network: id,
                 node,
                 switch,
                 content: hash(&(without_revision, own_hash, hashes)),

@@ -1,79 +1,174 @@
-//! Tracks the configuration of each switch, and decides when to send an update.
+//! Sends planned configurations to switches.
 //!
 //! **Invariant**: a switch receives one update at a time, with increasing revisions, so a response is never attributed
 //! to the wrong update.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
-use flotilla_model::ContainerId;
+use flotilla_engine::Host;
+use flotilla_model::{ContainerId, NetworkId};
+use flotilla_planner::overlay::ConfigResponse;
+use flotilla_protocol::{Configuration, SwitchRequest};
+use flotilla_runtime::clock;
+use parking_lot::Mutex;
+use raft_store::ProposeError;
 
-/// The known configurations of switches, and the updates in progress.
+use super::switch_round::Update;
+use crate::background::{Converging, Targets};
+use crate::{Core, Error};
+
+/// Timeout for a switch to take its configuration.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before an unacknowledged update is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The known configurations of switches, and the updates that they lack.
 #[derive(Debug, Default)]
-pub(crate) struct UpdateTracker {
-    known: BTreeMap<ContainerId, Known>,
-    /// Switches with an update in progress. The value is true if another update is pending.
-    busy: BTreeMap<ContainerId, bool>,
+pub(super) struct UpdateTracker {
+    known: Mutex<BTreeMap<ContainerId, Known>>,
+    pub(super) targets: Targets<(NetworkId, ContainerId), Arc<Update>>,
 }
 
 /// A switch's last known configuration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Known {
-    /// The revision of its configuration.
-    pub(crate) revision: u64,
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Known {
+    /// The highest revision that it was sent or has reported.
+    revision: u64,
     /// The hash of the rest. `None` if this manager did not send it, or does not know whether it arrived.
-    pub(crate) content: Option<u64>,
-}
-
-/// The next step after an update.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// Nothing, until something changes.
-    Idle,
-    /// Something has changed meanwhile.
-    SendAgain,
-    /// Another attempt after a pause.
-    RetryLater,
+    content: Option<u64>,
 }
 
 impl UpdateTracker {
-    /// Begins an update and returns its revision, which is at least `revision`. Returns `None` if the switch is up to
-    /// date or another update is in progress.
-    pub(crate) fn begin(
-        &mut self,
-        switch: ContainerId,
-        content: u64,
-        revision: u64,
-    ) -> Option<u64> {
-        if let Some(has_more) = self.busy.get_mut(&switch) {
-            *has_more = true;
-            return None;
+    /// Replaces the planned updates of a network. Skips the switches that have their configuration, or are getting it.
+    pub(super) fn plan(&self, network: NetworkId, updates: Vec<Update>) {
+        let mut outdated = BTreeSet::new();
+        for update in updates {
+            if self.has(update.switch, update.content) {
+                continue;
+            }
+            outdated.insert(update.switch);
+            let object = (network, update.switch);
+            let is_same = |old: &Arc<Update>, new: &Arc<Update>| old.content == new.content;
+            self.targets
+                .set_unless_running(object, Arc::new(update), is_same);
         }
-        let known = self.known.get(&switch);
-        if known.is_some_and(|known| known.content == Some(content)) {
-            return None;
-        }
-        self.busy.insert(switch, false);
-        let above = known.map_or(0, |known| known.revision.saturating_add(1));
-        Some(revision.max(above))
-    }
-
-    /// Records a switch's configuration after an update. `known` is `None` if another leader has taken over.
-    pub(crate) fn end(&mut self, switch: ContainerId, known: Option<Known>) -> Next {
-        let has_more = self.busy.remove(&switch) == Some(true);
-        if let Some(known) = known {
-            self.known.insert(switch, known);
-        }
-        match known.and_then(|known| known.content) {
-            None => Next::RetryLater,
-            Some(_) if has_more => Next::SendAgain,
-            Some(_) => Next::Idle,
-        }
+        let [first, last] = [0, u8::MAX].map(|byte| (network, ContainerId::from_bytes([byte; 32])));
+        self.targets
+            .retain(first..=last, |(_, switch)| outdated.contains(switch));
     }
 
     /// Forgets switches that are gone.
-    pub(crate) fn retain(&mut self, is_there: impl Fn(&ContainerId) -> bool) {
-        self.known.retain(|switch, _| is_there(switch));
+    pub(super) fn retain(&self, is_there: impl Fn(&ContainerId) -> bool) {
+        self.known.lock().retain(|switch, _| is_there(switch));
     }
+
+    /// Returns true if a switch has acknowledged this content, and no other was sent since.
+    fn has(&self, switch: ContainerId, content: u64) -> bool {
+        self.known
+            .lock()
+            .get(&switch)
+            .is_some_and(|known| known.content == Some(content))
+    }
+
+    /// Begins an update and returns its revision, which is at least `minimum`.
+    fn begin(&self, switch: ContainerId, minimum: u64) -> u64 {
+        let mut all = self.known.lock();
+        let known = all.entry(switch).or_default();
+        (known.revision, known.content) = (minimum.max(known.revision.saturating_add(1)), None);
+        known.revision
+    }
+
+    /// Records the revision that a switch has reported, with its content if that is known.
+    fn record(&self, switch: ContainerId, revision: u64, content: Option<u64>) {
+        self.known
+            .lock()
+            .insert(switch, Known { revision, content });
+    }
+}
+
+/// The background task that sends the planned updates.
+pub(super) struct SwitchUpdates<'a> {
+    core: &'a Core,
+    tracker: &'a UpdateTracker,
+    first_revision: u64,
+}
+
+impl<'a> SwitchUpdates<'a> {
+    pub(super) fn new(core: &'a Core, tracker: &'a UpdateTracker) -> Self {
+        Self {
+            core,
+            tracker,
+            // A configuration of an earlier term may still arrive, and the state's time does not advance without a commit.
+            first_revision: u64::try_from(clock::now().as_millisecond()).unwrap_or_default(),
+        }
+    }
+
+    /// Sends an update until the switch applies it. It does not if it has a later revision.
+    async fn send(&self, host: &Host, update: &Update) -> Result<(), Error> {
+        let minimum = update.configuration.revision.max(self.first_revision);
+        loop {
+            let revision = self.tracker.begin(update.switch, minimum);
+            let configuration = Configuration {
+                revision,
+                ..update.complete()
+            };
+            let response = |output: &[u8]| ConfigResponse::read(output, revision);
+            let mut attachment = host.attach(update.switch, TIMEOUT).await?;
+            let ConfigResponse::Later(later) =
+                attachment.exchange(&lines(configuration), response).await?
+            else {
+                self.tracker
+                    .record(update.switch, revision, Some(update.content));
+                return Ok(());
+            };
+            // Either another manager leads by now, or the time of the log was set back.
+            tracing::debug!(node = %host.info.name, revision = later, "a switch has a later configuration");
+            self.core.catch_up().await?;
+            if !self.core.store.status().borrow().is_leader() {
+                return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+            }
+            self.tracker.record(update.switch, later, None);
+        }
+    }
+}
+
+impl Converging for SwitchUpdates<'_> {
+    const NAME: &'static str = "switches";
+    type Object = (NetworkId, ContainerId);
+    type Target = Arc<Update>;
+    type Progress = ();
+
+    async fn apply(&self, _: &Self::Object, update: &Arc<Update>) -> Result<(), Error> {
+        // A node that returns queues its networks again.
+        let is_needed = !self.tracker.has(update.switch, update.content)
+            && self.core.view(|view| {
+                view.is_up(update.node) && view.inventory.switches.contains(&update.switch)
+            });
+        let Some(host) = self.core.fleet.host(&update.node).filter(|_| is_needed) else {
+            return Ok(());
+        };
+        let sent = self.send(&host, update).await;
+        sent.inspect_err(
+            |error| tracing::debug!(node = %host.info.name, %error, "failed to update a switch"),
+        )
+    }
+
+    fn delay(&self, _: &Arc<Update>, outcome: &Result<(), Error>, _: Duration) -> Option<Duration> {
+        outcome.is_err().then_some(RETRY_DELAY)
+    }
+}
+
+/// Encodes the configuration, followed by a report request that acknowledges it. The leading newline ends any partial
+/// line from an earlier connection.
+fn lines(configuration: Configuration) -> String {
+    let configure = SwitchRequest::Configure(Box::new(configuration));
+    let requests = [configure, SwitchRequest::Report].map(|request| {
+        let request = serde_json::to_string(&request).expect("a request is plain data");
+        request + "\n"
+    });
+    format!("\n{}", requests.concat())
 }
 
 #[cfg(test)]
@@ -82,31 +177,24 @@ mod tests {
 
     const SWITCH: ContainerId = ContainerId::from_bytes([1; 32]);
 
-    fn has(revision: u64, content: Option<u64>) -> Option<Known> {
-        Some(Known { revision, content })
-    }
-
     #[test]
-    fn only_changed_configurations_are_sent() {
-        let mut tracker = UpdateTracker::default();
-        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(100));
-        assert_eq!(tracker.end(SWITCH, has(100, Some(7))), Next::Idle);
-        assert_eq!(tracker.begin(SWITCH, 7, 105), None);
+    fn content_is_known_only_between_its_acknowledgement_and_the_next_update() {
+        let tracker = UpdateTracker::default();
+        assert_eq!(tracker.begin(SWITCH, 100), 100);
+        assert!(!tracker.has(SWITCH, 7));
+        tracker.record(SWITCH, 100, Some(7));
+        assert!(tracker.has(SWITCH, 7) && !tracker.has(SWITCH, 8));
         // The state is the same, and a container has another address.
-        assert_eq!(tracker.begin(SWITCH, 8, 100), Some(101));
-        assert_eq!(tracker.begin(SWITCH, 9, 100), None);
-        assert_eq!(tracker.end(SWITCH, has(101, Some(8))), Next::SendAgain);
-        assert_eq!(tracker.begin(SWITCH, 9, 110), Some(110));
+        assert_eq!(tracker.begin(SWITCH, 100), 101);
+        assert!(!tracker.has(SWITCH, 7));
+        assert_eq!(tracker.begin(SWITCH, 110), 110);
     }
 
     #[test]
     fn update_is_resent_above_a_newer_revision() {
-        let mut tracker = UpdateTracker::default();
-        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(100));
-        assert_eq!(tracker.end(SWITCH, has(500, None)), Next::RetryLater);
-        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(501));
-        // Another manager leads.
-        assert_eq!(tracker.end(SWITCH, None), Next::RetryLater);
-        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(501));
+        let tracker = UpdateTracker::default();
+        assert_eq!(tracker.begin(SWITCH, 100), 100);
+        tracker.record(SWITCH, 500, None);
+        assert_eq!(tracker.begin(SWITCH, 100), 501);
     }
 }
