@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{io, process, thread};
 
 use flotilla_agent::identity::Identity;
-use flotilla_agent::{Agent, Inheritance, Notifier};
+use flotilla_agent::{Agent, Durability, Inheritance, Notifier};
 use flotilla_protocol::agent::{Kind, PublicKey};
 use flotilla_protocol::keeper::{Configuration, STATE_DIRECTORY, Status, own_volume};
 use parking_lot::Mutex;
@@ -39,9 +39,9 @@ pub struct Keeper {
 }
 
 impl Agent for Keeper {
-    const KIND: Kind = Kind::Keeper;
+    const KIND: Option<Kind> = Some(Kind::Keeper);
     /// A standby that forgot a seal would grant a lease after its copy was promoted.
-    const IS_CONFIGURATION_BINDING: bool = true;
+    const DURABILITY: Durability = Durability::Binding;
     type Configuration = Configuration;
     type Status = Option<Status>;
 

@@ -29,14 +29,14 @@
 //! | [`prober`] | Probes the peers |
 //! | [`port_probe`] | Tests paths for `flotilla doctor` and `flotilla network check` |
 //! | [`disk_probe`] | Measures the host's disks |
-//! | [`daemon`] | The event loop |
+//! | [`agent`] | Runs all of this as a node agent |
 //!
 //! The kernel forwards all frames; none passes through this process. A switch therefore needs little memory, and
 //! traffic does not slow it down.
 //!
 //! **Invariant**: a frame received from another node is never sent to another node. See [`rules`].
 
-pub mod daemon;
+pub mod agent;
 pub mod data_plane;
 pub mod disk_probe;
 pub mod dns;

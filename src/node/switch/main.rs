@@ -3,21 +3,20 @@
 use std::process::ExitCode;
 
 use flotilla_protocol::disk_check;
-use flotilla_switch::{daemon, disk_probe, port_check, port_probe, resolv_conf};
+use flotilla_switch::{agent, disk_probe, port_check, port_probe, resolv_conf};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let outcome = match arguments.next().as_deref() {
         Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
-        Some(port_check::COMMAND) => port_probe::run(&arguments.next().unwrap_or_default())
-            .map_err(|error| error.to_string()),
-        Some(disk_check::COMMAND) => disk_probe::run().map_err(|error| error.to_string()),
-        _ => daemon::run(),
+        Some(port_check::COMMAND) => port_probe::run(&arguments.next().unwrap_or_default()),
+        Some(disk_check::COMMAND) => disk_probe::run(),
+        _ => agent::run(),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(message) => {
-            eprintln!("flotilla-switch: {message}");
+        Err(error) => {
+            eprintln!("flotilla-switch: {error}");
             ExitCode::FAILURE
         }
     }

@@ -207,18 +207,14 @@ impl Prober {
         silent.map(|peer| peer.block).collect()
     }
 
-    /// Returns all paths, or only those whose condition has changed since the last report.
-    pub fn report(&mut self, now: Duration, all: bool) -> Vec<Path> {
+    /// Returns the paths to all peers.
+    #[must_use]
+    pub fn paths(&self, now: Duration) -> Vec<Path> {
         let interval = self.interval();
-        let mut paths = Vec::new();
-        for peer in self.peers.values_mut() {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let paths = self.peers.values().map(|peer| {
             let stats = peer.monitor.stats(now);
-            if !all && stats.condition == peer.reported {
-                continue;
-            }
-            peer.reported = stats.condition;
-            let micros = |trip: Duration| u64::try_from(trip.as_micros()).unwrap_or(u64::MAX);
-            paths.push(Path {
+            Path {
                 peer: peer.name.clone(),
                 condition: stats.condition,
                 loss_percent: stats.loss_percent,
@@ -228,9 +224,19 @@ impl Prober {
                     .monitor
                     .silence(now)
                     .map(|silence| micros(silence) / 1000),
-            });
+            }
+        });
+        paths.collect()
+    }
+
+    /// Records the condition of each path. Returns true if one has changed since the last call.
+    pub fn note_conditions(&mut self, now: Duration) -> bool {
+        let mut has_changed = false;
+        for peer in self.peers.values_mut() {
+            let condition = peer.monitor.stats(now).condition;
+            has_changed |= std::mem::replace(&mut peer.reported, condition) != condition;
         }
-        paths
+        has_changed
     }
 }
 

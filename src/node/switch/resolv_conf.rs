@@ -17,10 +17,11 @@ use crate::dns::EMBEDDED_SERVER;
 const MARKER: &str = "# Name servers set by Flotilla";
 
 /// Writes these name servers into the file.
-pub fn set(servers: impl Iterator<Item = String>) -> Result<(), String> {
+pub fn set(servers: impl Iterator<Item = String>) -> io::Result<()> {
     let servers: Result<Vec<Ipv4Addr>, _> = servers.map(|server| server.parse()).collect();
-    let servers = servers.map_err(|error| format!("invalid name server: {error}"))?;
-    rewrite(&servers).map_err(|error| format!("{PATH}: {error}"))
+    let servers =
+        servers.map_err(|error| io::Error::other(format!("invalid name server: {error}")))?;
+    rewrite(&servers).map_err(|error| io::Error::other(format!("{PATH}: {error}")))
 }
 
 fn rewrite(servers: &[Ipv4Addr]) -> io::Result<()> {

@@ -36,7 +36,7 @@ struct State {
 }
 
 impl Agent for Tunnel {
-    const KIND: Kind = Kind::Tunnel;
+    const KIND: Option<Kind> = Some(Kind::Tunnel);
     type Configuration = Configuration;
     type Status = Status;
 

@@ -1,5 +1,6 @@
-//! The life cycle that the node agents share. An agent is a container in its host's network. Only the keeper
-//! can reach the engine's socket.
+//! The life cycle that the node agents share. An agent is a container that the leader configures through its standard
+//! streams. The switch is in its overlay network, and the others are in their host's. Only the keeper can reach the engine's
+//! socket.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -18,21 +19,24 @@ pub mod storage;
 mod streams;
 
 use std::io::{self, Write as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
-use flotilla_protocol::agent::{Kind, Partial};
+use flotilla_protocol::agent::{Desired, Kind, MAX_LINE_BYTES, Partial, Report, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use crate::daemon::run;
+pub use crate::daemon::{run, run_configured};
 
-/// An agent. Its methods are called on the main thread; its traffic runs on others.
+/// An agent. Its methods are called on the main thread. Its traffic runs on others, unless it has [sources](Self::sources).
 pub trait Agent: Sized {
-    /// Its kind.
-    const KIND: Kind;
-    /// Others rely on the configuration that it has applied, so it must never restart with an earlier one.
-    const IS_CONFIGURATION_BINDING: bool = false;
+    /// The kind of the agents that it takes over from. `None` if it is stopped before its replacement starts.
+    const KIND: Option<Kind>;
+    /// How its configuration is stored.
+    const DURABILITY: Durability = Durability::Synced;
+    /// The maximum length of a request.
+    const MAX_REQUEST_BYTES: usize = MAX_LINE_BYTES;
     /// The configuration that managers send.
     type Configuration: Partial + Serialize + DeserializeOwned;
     /// The status that it reports.
@@ -72,6 +76,60 @@ pub trait Agent: Sized {
     fn adopt(&mut self, _socket: OwnedFd) -> bool {
         false
     }
+
+    /// Returns the sockets that the agent serves on the main thread.
+    fn sources(&self) -> Vec<BorrowedFd<'_>> {
+        Vec::new()
+    }
+
+    /// Returns the time until [`Self::serve`] is due although no source is readable.
+    fn timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Serves the readable sources, and the timers that have expired. `readable` has an entry for each source.
+    fn serve(&mut self, _readable: &[bool]) {}
+
+    /// Parses a line from a manager. `current` is the configuration in use.
+    fn decode(line: &[u8], _current: Option<&Self::Configuration>) -> Input<Self::Configuration> {
+        match serde_json::from_slice(line) {
+            Ok(Request::Configure(desired)) => Input::Configure(desired),
+            // An invalid line is the remainder of a broken connection. The report shows that it had no effect.
+            Ok(Request::Report) | Err(_) => Input::Report,
+        }
+    }
+
+    /// Returns the lines of a report.
+    fn encode(report: Report<Self::Status>) -> String {
+        line(&report)
+    }
+}
+
+/// How an agent's configuration is stored for its next start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// It survives a restart, but maybe not a power cut. The main thread never waits for the disk.
+    Cached,
+    /// It is on the disk before it is acknowledged.
+    Synced,
+    /// It is on the disk before it is applied. Others rely on it, so the agent must never restart with an earlier one.
+    Binding,
+}
+
+/// A line from a manager.
+#[derive(Debug)]
+pub enum Input<C> {
+    /// A configuration to apply, unless its revision is outdated.
+    Configure(Desired<C>),
+    /// A request for a report.
+    Report,
+    /// A request that the agent rejects with these lines.
+    Rejected(String),
+}
+
+/// Returns a value as a line of JSON.
+pub fn line(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default() + "\n"
 }
 
 /// What an agent passes to its successor. Empty if there is no predecessor.

@@ -1,6 +1,6 @@
 //! JSON files in the working directory, which is the root of the agent's container.
 //!
-//! **Invariant**: after a power cut, a file has either its old or its new content.
+//! **Invariant**: after a power cut, a file from [`save`] has either its old or its new content.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -16,17 +16,31 @@ pub fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
 
 /// Replaces a file durably. Only its owner can read it.
 pub fn save(name: &str, value: &impl Serialize) -> io::Result<()> {
+    replace(name, value, File::sync_all)?;
+    File::open(".")?.sync_all()
+}
+
+/// Replaces a file without waiting for the disk. After a power cut, it may be missing or damaged.
+pub(crate) fn save_cached(name: &str, value: &impl Serialize) -> io::Result<()> {
+    replace(name, value, |_| Ok(()))
+}
+
+/// Writes a new file, calls `finish` with it, and moves it into place.
+fn replace(
+    name: &str,
+    value: &impl Serialize,
+    finish: fn(&File) -> io::Result<()>,
+) -> io::Result<()> {
     let new = format!("{name}.new");
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
     let mut file = options.open(&new)?;
     file.write_all(&serde_json::to_vec(value)?)?;
-    file.sync_all()?;
-    fs::rename(new, name)?;
-    File::open(".")?.sync_all()
+    finish(&file)?;
+    fs::rename(new, name)
 }
 
-/// The same, but a failure leaves no file instead of the old content. That also works on a full disk.
+/// Like [`save`], but a failure leaves no file instead of the old content. That also works on a full disk.
 pub fn save_or_remove(name: &str, value: &impl Serialize) -> io::Result<()> {
     save(name, value).inspect_err(|_| {
         // A disk that refuses this cannot restart a container either.

@@ -6,9 +6,6 @@ use std::io::{self, Write as _};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
-use flotilla_protocol::agent::MAX_LINE_BYTES;
-use serde::Serialize;
-
 /// The number of reports that may wait for a slow reader. Later ones are dropped.
 const QUEUED_REPORTS: usize = 4;
 
@@ -17,14 +14,14 @@ const QUEUED_REPORTS: usize = 4;
 pub(crate) struct Lines(Vec<u8>);
 
 impl Lines {
-    /// Returns the lines that `bytes` completes, without empty ones.
-    pub(crate) fn push(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
+    /// Returns the lines that `bytes` completes, without empty ones. A line is cut once it exceeds `limit`.
+    pub(crate) fn push(&mut self, bytes: &[u8], limit: usize) -> Vec<Vec<u8>> {
         let mut lines = Vec::new();
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.0.extend_from_slice(part);
             if part.ends_with(b"\n") {
                 lines.push(std::mem::take(&mut self.0));
-            } else if self.0.len() > MAX_LINE_BYTES {
+            } else if self.0.len() > limit {
                 // The remainder will fail to parse.
                 self.0 = Vec::new();
             }
@@ -49,10 +46,8 @@ impl Output {
         Ok(Self(sender))
     }
 
-    pub(crate) fn send(&self, value: &impl Serialize) {
-        if let Ok(line) = serde_json::to_string(value) {
-            let _ = self.0.try_send(line + "\n");
-        }
+    pub(crate) fn send(&self, lines: String) {
+        let _ = self.0.try_send(lines);
     }
 }
 
@@ -63,7 +58,7 @@ mod tests {
     #[test]
     fn lines_span_reads() {
         let mut lines = Lines::default();
-        assert_eq!(lines.push(b"\na\n\r\nb"), [b"a\n"]);
-        assert_eq!(lines.push(b"c\n"), [b"bc\n"]);
+        assert_eq!(lines.push(b"\na\n\r\nb", 9), [b"a\n"]);
+        assert_eq!(lines.push(b"c\n", 9), [b"bc\n"]);
     }
 }

@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::Partial;
 use crate::tunnel::Encryption;
 use crate::{Resolution, Subnet};
 
@@ -78,21 +79,42 @@ pub struct Configuration {
 
 impl Configuration {
     /// Returns an error if this version of the switch cannot apply the configuration.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Unsupported> {
         if self.format > ENCRYPTED_FORMAT {
-            return Err(format!(
-                "the configuration has format {}, but this switch supports {ENCRYPTED_FORMAT}: recreate the switch",
-                self.format
-            ));
+            return Err(Unsupported::Format(self.format));
         }
         let singles = self.guests.len() + self.departed.len();
         if singles > MAX_SINGLE_ADDRESSES {
-            return Err(format!(
-                "{singles} addresses are outside their node's block; the limit per switch is {MAX_SINGLE_ADDRESSES}"
-            ));
+            return Err(Unsupported::SingleAddresses(singles));
         }
         Ok(())
     }
+}
+
+impl Partial for Configuration {
+    fn is_complete(&self) -> bool {
+        true
+    }
+
+    fn fill_from(&mut self, _: &Self) {}
+}
+
+/// The reason why a switch cannot apply a configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unsupported {
+    /// Its format is newer than the switch.
+    #[error(
+        "the configuration has format {0}, but this switch supports {ENCRYPTED_FORMAT}: recreate the switch"
+    )]
+    Format(u32),
+    /// It has this many guest and departed addresses.
+    #[error(
+        "{0} addresses are outside their node's block; the limit per switch is {MAX_SINGLE_ADDRESSES}"
+    )]
+    SingleAddresses(usize),
+    /// It differs from the switch's in whether it is encrypted.
+    #[error("encryption cannot be turned on or off: recreate the switch")]
+    EncryptionChanged,
 }
 
 /// The settings of the VXLAN device, identical on all nodes of a network.
@@ -179,7 +201,7 @@ pub enum SwitchRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Report {
-    /// The active configuration. Sent on every change.
+    /// The active configuration. It ends the status, which a switch sends after each request and each change.
     State {
         /// Its revision.
         revision: u64,
@@ -195,7 +217,7 @@ pub enum Report {
         /// The human-readable description.
         message: String,
     },
-    /// The path to a peer. Sent when its condition changes.
+    /// The path to a peer.
     Path(Path),
 }
 

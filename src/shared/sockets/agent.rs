@@ -107,7 +107,7 @@ impl SocketAgent {
 }
 
 impl Agent for SocketAgent {
-    const KIND: Kind = Kind::Sockets;
+    const KIND: Option<Kind> = Some(Kind::Sockets);
     type Configuration = Configuration;
     type Status = Status;
 

@@ -59,7 +59,7 @@ struct State {
 }
 
 impl Agent for NodeIngress {
-    const KIND: Kind = Kind::Ingress;
+    const KIND: Option<Kind> = Some(Kind::Ingress);
     type Configuration = Configuration;
     type Status = Status;
 
