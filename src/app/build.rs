@@ -21,6 +21,10 @@ const PACKAGES: [(&str, &str, &[&str]); 2] = [
     ("flotilla-keeper", "keeper", &["flotilla-keeper"]),
 ];
 const DEBUG_PROFILE: &str = "nodes-debug";
+const STATIC_LINKING: &str = "-Ctarget-feature=+crt-static";
+const DEBUG_FLAGS: &[&str] = &[STATIC_LINKING];
+/// The programs abort on a panic and have no symbols for a backtrace, so they need no index of their unwind tables.
+const RELEASE_FLAGS: &[&str] = &[STATIC_LINKING, "-Clink-arg=-Wl,--no-eh-frame-hdr"];
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 fn main() {
@@ -116,9 +120,10 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
     let mut programs = Vec::new();
     for packages in PACKAGES.chunks(if is_release() { 1 } else { PACKAGES.len() }) {
         let (_, release_profile, _) = packages[0];
-        let profile = match is_release() {
-            true => release_profile,
-            false => DEBUG_PROFILE,
+        let (profile, flags) = if is_release() {
+            (release_profile, RELEASE_FLAGS)
+        } else {
+            (DEBUG_PROFILE, DEBUG_FLAGS)
         };
         let mut cargo = Command::new(variable("CARGO"));
         cargo
@@ -127,7 +132,7 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
             .args(["--profile", profile, "--target", target, "--target-dir"])
             .arg(&target_dir)
             .envs(linker)
-            .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
+            .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
             // The outer build lints these packages.
             .env_remove("RUSTC_WORKSPACE_WRAPPER");
         // `ring` watches it, and would be rebuilt for each profile of the outer build.
