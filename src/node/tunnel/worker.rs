@@ -179,7 +179,11 @@ impl Worker {
         let now = self.started.elapsed();
         if now >= self.next_check {
             self.next_check = now + CHECK_INTERVAL;
-            self.problem = self.sockets.open(self.port).err();
+            self.problem = self
+                .sockets
+                .open(self.port)
+                .err()
+                .map(|error| error.to_string());
             if std::mem::replace(reported, self.health()) != *reported {
                 notifier.notify();
             }
@@ -252,22 +256,30 @@ impl Worker {
     }
 }
 
+/// The reason why the tunnel's sockets are not open.
+#[derive(Debug, thiserror::Error)]
+enum OpenError {
+    #[error("UDP port {0} is already in use on this host")]
+    PortInUse(u16),
+    #[error("cannot bind UDP port {0}: {1}")]
+    Bind(u16, io::Error),
+    #[error("cannot listen for switches: {0}")]
+    Listen(io::Error),
+}
+
 impl Sockets {
     /// Opens what is missing. Without the UDP port, no switch can attach and consider itself connected.
-    fn open(&mut self, port: u16) -> Result<(), String> {
+    fn open(&mut self, port: u16) -> Result<(), OpenError> {
         if !self.udp.as_ref().is_some_and(|udp| udp.has_port(port)) {
             *self = Self::default();
             self.udp = Some(Udp::bind(port).map_err(|error| match error.kind() {
-                io::ErrorKind::AddrInUse => {
-                    format!("UDP port {port} is already in use on this host")
-                }
-                _ => format!("cannot bind UDP port {port}: {error}"),
+                io::ErrorKind::AddrInUse => OpenError::PortInUse(port),
+                _ => OpenError::Bind(port, error),
             })?);
         }
         if self.listener.is_none() || !attachment::path().exists() {
             self.listener = None;
-            let failed = |error| format!("cannot listen for switches: {error}");
-            self.listener = Some(attachment::listen().map_err(failed)?);
+            self.listener = Some(attachment::listen().map_err(OpenError::Listen)?);
         }
         Ok(())
     }

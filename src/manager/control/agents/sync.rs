@@ -294,7 +294,7 @@ impl Agents {
             overlay::program_image(view, &host.observed(), Program::of(agent.kind)).cloned()
         });
         let (image, cluster) = (
-            image.map_err(Error::Conflict)?,
+            image.map_err(Error::conflict)?,
             self.core.cluster_id().to_string(),
         );
         let name = agents::name(&cluster, agent);

@@ -52,6 +52,17 @@ pub(super) struct Known {
     pub(super) report: Option<Arc<Report>>,
 }
 
+/// The reason why a socket agent does not accept connections. The texts come from the agent.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SocketProblem {
+    #[error("{0}")]
+    Reported(String),
+    #[error("cannot listen: {0}")]
+    CannotListen(String),
+    #[error("does not respond: see the leader's log")]
+    Silent,
+}
+
 impl Default for AgentTracker {
     fn default() -> Self {
         Self {
@@ -151,7 +162,7 @@ impl AgentTracker {
         view: &View<'_>,
         node: NodeId,
         scope: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), SocketProblem> {
         let mut why = None;
         let is_syncing = self.socket_syncs.contains(&node);
         let agents = view.inventory.switches.agents(node, Kind::Sockets);
@@ -163,10 +174,10 @@ impl AgentTracker {
             }
             let failure = status.and_then(|it| it.failed.get(scope));
             why = why
-                .or_else(|| report.error.clone())
-                .or_else(|| failure.map(|it| format!("cannot listen: {it}")));
+                .or_else(|| report.error.clone().map(SocketProblem::Reported))
+                .or_else(|| failure.cloned().map(SocketProblem::CannotListen));
         }
-        Err(why.unwrap_or_else(|| "does not respond: see the leader's log".to_owned()))
+        Err(why.unwrap_or(SocketProblem::Silent))
     }
 
     /// Returns the latest report of a reachable node's newest keeper.

@@ -45,7 +45,7 @@ impl Core {
             ))
         };
         self.view(|view| program_image(view, &host.observed(), Program::Agents).map(drop))
-            .map_err(fail)?;
+            .map_err(|missing| fail(missing.to_string()))?;
         let (term, scope, deadline) = (self.term(), scope.name(), clock::deadline(AGENT_TIMEOUT));
         loop {
             term.ensure_current()?;

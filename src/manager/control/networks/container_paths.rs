@@ -32,16 +32,17 @@ impl Networks {
         container_paths::problems(&all, &results, &members())
     }
 
-    async fn test_from(&self, from: &Sample, all: &[Sample]) -> Result<Response, String> {
+    async fn test_from(&self, from: &Sample, all: &[Sample]) -> Result<Response, Error> {
         let host = self
             .core
             .fleet
             .host(&from.node)
-            .ok_or("the node has left")?;
+            .ok_or_else(|| Error::Conflict("the node has left".to_owned()))?;
         // The node has this image, because its switch runs.
         let image = self
             .core
-            .view(|view| overlay::switch_image(view, &host.observed()).map(|it| it.name()))?;
+            .view(|view| overlay::switch_image(view, &host.observed()).map(|image| image.name()))
+            .map_err(Error::conflict)?;
         let name = container_paths::helper_name(u64::from_le_bytes(clock::random_bytes()));
         let testing = async {
             let helper = start(&host, &name, &from.helper_body(&image)).await?;
@@ -62,7 +63,7 @@ impl Networks {
             host.within(TIMEOUT, host.remove_container(&name, Removal::Force))
                 .await,
         );
-        result.map_err(|error| error.to_string())
+        result
     }
 }
 

@@ -70,7 +70,7 @@ impl Networks {
         let image = self
             .core
             .view(|view| overlay::switch_image(view, &host.observed()).cloned());
-        let image = image.map_err(Error::Conflict)?;
+        let image = image.map_err(Error::conflict)?;
         let id = NetworkId::from_bytes(*container.as_bytes());
         let (name, cluster) = (switch_name(id), self.core.settings.cluster.to_string());
         let body = redirect_body(&image.name(), &cluster, &container.to_string(), servers);

@@ -127,7 +127,7 @@ impl Networks {
             let image = self
                 .core
                 .view(|view| overlay::switch_image(view, &host.observed()).cloned());
-            let image = image.map_err(|why| overlay_error(host, &network, &why))?;
+            let image = image.map_err(|why| overlay_error(host, &network, &why.to_string()))?;
             if host.inspect_image(&image.name()).await?.status == StatusCode::NOT_FOUND {
                 import_image(host, &image).await?;
             }
@@ -186,7 +186,7 @@ impl Networks {
         let image = self
             .core
             .view(|view| overlay::switch_image(view, &host.observed()).cloned());
-        let image = image.map_err(|why| overlay_error(host, network, &why))?;
+        let image = image.map_err(|why| overlay_error(host, network, &why.to_string()))?;
         let body = self.switch_body(host, network, &image)?;
         let mut created = host.create_container(Some(&name), body.clone()).await?;
         if created.status == StatusCode::NOT_FOUND {

@@ -5,6 +5,7 @@
 //! as a connection does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use api_compat::extensions::internal_objects::SWITCH_NAME_PREFIX;
@@ -105,11 +106,11 @@ pub fn helper_name(random: u64) -> String {
     format!("{SWITCH_NAME_PREFIX}{HELPER}-{random:016x}")
 }
 
-/// Judges the results, which are in the order of `all`. Only the containers in `running` count, since the others have
+/// Returns the problems in the results, which are in the order of `all`. Only the containers in `running` count, since the others have
 /// stopped during the test.
 pub fn problems(
     all: &[Sample],
-    results: &[Result<Response, String>],
+    results: &[Result<Response, impl Display>],
     running: &[Sample],
 ) -> Vec<NetworkProblem> {
     let (mut found, mut broken) = (Vec::new(), BTreeSet::new());
@@ -161,7 +162,7 @@ mod tests {
             refused: all.iter().map(Sample::target).collect(),
             ..Response::default()
         });
-        let (silent, failed) = (Ok(Response::default()), Err("no image".to_owned()));
+        let (silent, failed) = (Ok(Response::default()), Err("no image"));
         for (results, running, expected) in [
             ([&refused, &refused], 2, ""),
             (

@@ -169,7 +169,7 @@ pub fn program_obstacle(view: &View<'_>, node: &Node, program: Program) -> Optio
         return Some(format!("its engine runs on {}", engine.os));
     }
     if let Err(why) = program_image(view, node, program) {
-        return Some(why);
+        return Some(why.to_string());
     }
     if has_security_option(&engine.info, "rootless") {
         return Some("its engine is rootless, and cannot be reached from other hosts".to_owned());
@@ -177,8 +177,19 @@ pub fn program_obstacle(view: &View<'_>, node: &Node, program: Program) -> Optio
     None
 }
 
+/// A program that the manager lacks for a node's architecture.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE` with {}", program.file_name())]
+pub struct MissingProgram {
+    architecture: String,
+    program: Program,
+}
+
 /// Returns the image of a node's switches, or the reason why there is none.
-pub fn switch_image<'a>(view: &'a View<'a>, node: &Node) -> Result<&'a SwitchImage, String> {
+pub fn switch_image<'a>(
+    view: &'a View<'a>,
+    node: &Node,
+) -> Result<&'a SwitchImage, MissingProgram> {
     program_image(view, node, Program::Switch)
 }
 
@@ -187,18 +198,16 @@ pub fn program_image<'a>(
     view: &'a View<'a>,
     node: &Node,
     program: Program,
-) -> Result<&'a SwitchImage, String> {
+) -> Result<&'a SwitchImage, MissingProgram> {
     let (images, architecture) = (&view.settings.switch_images, &*node.facts.arch);
     let image = match architecture {
         // The engine has not reported it yet.
         "" => images.iter().rfind(|it| it.program() == program),
         known => SwitchImage::for_node(images, program, known),
     };
-    image.ok_or_else(|| {
-        format!(
-            "it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE` with {}",
-            program.file_name()
-        )
+    image.ok_or_else(|| MissingProgram {
+        architecture: architecture.to_owned(),
+        program,
     })
 }
 
@@ -789,7 +798,9 @@ mod tests {
         });
         let why = world.view(|view| {
             let seen = view.inventory.node(node(3)).expect("exists");
-            super::switch_image(view, seen).expect_err("another architecture")
+            super::switch_image(view, seen)
+                .expect_err("another architecture")
+                .to_string()
         });
         assert!(why.contains("--switch-image"), "{why}");
     }
