@@ -10,7 +10,7 @@ mod names;
 mod owners;
 
 use flotilla_model::Team;
-use flotilla_planner::access::container::{Source, judge};
+use flotilla_planner::access::container::{Source, validate};
 use flotilla_planner::sockets::with_socket_in;
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ pub(crate) fn check(input: &[u8]) {
 }
 
 fn check_body(team: &Team, input: &[u8]) {
-    let Ok(body) = judge(team, input, Source::Client) else {
+    let Ok(body) = validate(team, input, Source::Client) else {
         return;
     };
     let mut sent = body.clone();
@@ -41,7 +41,7 @@ fn check_body(team: &Team, input: &[u8]) {
     }
     assert_eq!(host_access(&sent["HostConfig"]), None, "{body}");
     // Rescheduling creates a container from the result.
-    let again = judge(team, body.to_string().as_bytes(), Source::Client);
+    let again = validate(team, body.to_string().as_bytes(), Source::Client);
     assert_eq!(again.ok().as_ref(), Some(&body));
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn engine(facts: &Facts) -> Finding {
     }
 }
 
-/// Judges the kernel's version. `None` if the engine does not report one.
+/// Evaluates the kernel's version. `None` if the engine does not report one.
 pub(crate) fn kernel(facts: &Facts) -> Option<Finding> {
     let info: Value = serde_json::from_slice(&facts.info).ok()?;
     let version = info["KernelVersion"]
@@ -65,7 +65,7 @@ pub(crate) fn duplicate(other: &str) -> Finding {
     )
 }
 
-/// Judges the time that an engine has reported between `sent` and `received`. Latency never counts as skew.
+/// Evaluates the time that an engine has reported between `sent` and `received`. Latency never counts as skew.
 pub(crate) fn clock(sent: Timestamp, reported: Timestamp, received: Timestamp) -> Finding {
     const FIX: &str = "synchronise both clocks, for example with `timedatectl set-ntp true`";
     let nearest = reported.max(sent).min(received);
@@ -126,7 +126,7 @@ pub(crate) fn probe_failed(error: &Error) -> Finding {
     )
 }
 
-/// Judges a connection from this machine to a container's published port.
+/// Evaluates a connection from this machine to a container's published port.
 pub(crate) fn published_port(port: u16, is_open: bool) -> Finding {
     if is_open {
         return Finding::new("published ports", "reachable from this machine");
@@ -140,7 +140,7 @@ pub(crate) fn published_port(port: u16, is_open: bool) -> Finding {
     )
 }
 
-/// Judges a connection from this machine to the manager that it is configured to join.
+/// Evaluates a connection from this machine to the manager that it is configured to join.
 pub(crate) fn join(is_open: bool) -> Finding {
     if is_open {
         return Finding::new("manager port", "reachable from this machine");

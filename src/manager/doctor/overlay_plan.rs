@@ -171,7 +171,7 @@ impl Plan {
         })
     }
 
-    /// Judges the paths to a host's container.
+    /// Evaluates the paths to a host's container.
     pub(crate) fn finding(&self, own: &Peer, all: &[Peer]) -> Finding {
         match self.cut_off(own, all) {
             Some(sources) => self.problem(

@@ -1,4 +1,4 @@
-//! Chooses the paths between hosts to probe, and judges the results.
+//! Chooses the paths between hosts to probe, and evaluates the results.
 //!
 //! **Invariant**: a path is reported for its destination, and only if the probes at both ends have worked.
 
@@ -52,7 +52,7 @@ impl Peer {
         request
     }
 
-    /// Judges the paths to this host.
+    /// Evaluates the paths to this host.
     pub(crate) fn findings(&self, all: &[Self], ports: &[Port], mtu: u16) -> Vec<Finding> {
         if self.neighbours(all).next().is_none() {
             return Vec::new();

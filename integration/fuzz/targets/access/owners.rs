@@ -4,7 +4,7 @@ use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::json::view::View as Json;
 use flotilla_model::files::Bind;
 use flotilla_model::{ContainerId, Placement, Team};
-use flotilla_planner::access::container::{Source, judge};
+use flotilla_planner::access::container::{Source, validate};
 use flotilla_planner::access::withdrawn::{shared_with, used_by_container};
 use flotilla_planner::access::{assignment, check_references, projects};
 use flotilla_planner::sockets::is_socket;
@@ -27,7 +27,7 @@ pub(super) fn check(team: &Team, input: &[u8]) {
             let placement = placement.expect("the team's container");
             check_object(view, &String::from_utf8_lossy(input));
             check_any_body(view, team, placement, input);
-            if let Ok(body) = judge(team, input, Source::Client) {
+            if let Ok(body) = validate(team, input, Source::Client) {
                 check_accepted_body(view, team, placement, body);
             }
         });

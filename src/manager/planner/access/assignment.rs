@@ -129,7 +129,7 @@ pub fn check_container(
             let remedy = "recreate the container without --memory-reservation";
             return Err(refusal(team, "HostConfig.MemoryReservation", remedy));
         }
-        let mut allowed = container::judge(team, body.to_string().as_bytes(), source)?;
+        let mut allowed = container::validate(team, body.to_string().as_bytes(), source)?;
         check_references(view, team, &mut allowed, source).map(|()| allowed)
     });
     let allowed =
@@ -154,7 +154,7 @@ pub fn check_service(view: &View<'_>, team: &Team, service: &Service) -> Result<
         &format!("service {}", service.name),
         mounts.iter().map(|mount| &*mount.source),
     )?;
-    let checked = service::judge(view, team, &service.spec.text);
+    let checked = service::validate(view, team, &service.spec.text);
     checked
         .map(drop)
         .map_err(|error| about(&format!("service {}", service.name), error))

@@ -1,4 +1,4 @@
-//! Judges the body from which a team's container is created or updated, and completes its limits.
+//! Validates the body from which a team's container is created or updated, and completes its limits.
 //!
 //! **Invariant**: the result has a memory limit and a process limit, and a CPU limit if the team has a CPU quota.
 
@@ -103,7 +103,7 @@ pub enum Source {
 
 /// Returns the body to create the container from. [`check_references`](super::check_references) has the checks that
 /// depend on other objects.
-pub fn judge(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiError> {
+pub fn validate(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiError> {
     let mut body = schema::read(team, body, shapes::CONTAINER)?;
     let is_allowed = |label: &str| {
         names::CONTAINER_LABELS.contains(&label)
@@ -137,7 +137,7 @@ pub fn judge(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiError
 }
 
 /// Returns the body of an update.
-pub fn judge_update(team: &Team, body: &[u8]) -> Result<Value, ApiError> {
+pub fn validate_update(team: &Team, body: &[u8]) -> Result<Value, ApiError> {
     let mut update = schema::read(team, body, shapes::UPDATE)?;
     check_limits(team, &update, "")?;
     // An engine would remove the limit.

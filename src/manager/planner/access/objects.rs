@@ -1,4 +1,4 @@
-//! Judges a team's bodies for exec instances, logins, networks, volumes, secrets and configs.
+//! Validates a team's bodies for exec instances, logins, networks, volumes, secrets and configs.
 
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;

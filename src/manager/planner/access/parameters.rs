@@ -14,7 +14,7 @@ const REFUSED: [&str; 4] = ["checkpoint", "checkpoint-dir", "fromSrc", "link"];
 const PS_ARGUMENTS: [&str; 6] = ["", "-e", "-ef", "-aux", "aux", "ax"];
 
 /// Returns the query to pass on. It has each parameter's first value only, unless the parameter is a list.
-pub fn judge(query: &Query) -> Result<Query, ApiError> {
+pub fn validate(query: &Query) -> Result<Query, ApiError> {
     let refuse = |what: String| {
         ApiError::forbidden(format!("{what} is not allowed: it needs the role admin"))
     };

@@ -15,7 +15,7 @@ use crate::view::{View, called};
 /// The networks that every engine has and that a team may use.
 pub(super) const BUILTIN_NETWORKS: [&str; 4] = ["", "bridge", "default", "none"];
 
-/// Checks a body that [`judge`](super::container::judge) has returned. Replaces references to containers by their IDs, so
+/// Checks a body that [`validate`](super::container::validate) has returned. Replaces references to containers by their IDs, so
 /// that they cannot come to mean another container.
 pub fn check_references(
     view: &View<'_>,

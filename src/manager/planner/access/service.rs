@@ -1,6 +1,6 @@
-//! Judges a team's service spec.
+//! Validates a team's service spec.
 //!
-//! No engine gets the spec. Each task's body is judged when the task is placed, and a sample of it here, so that the client
+//! No engine gets the spec. Each task's body is validated when the task is placed, and a sample of it here, so that the client
 //! gets the error.
 
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ const LABELS: [&str; 12] = [
 const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// Returns the spec to store: with the IDs of its networks, and with the team's constraints.
-pub fn judge(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiError> {
+pub fn validate(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiError> {
     ServiceSpec::parse(text)?;
     let text = stored_spec::with_network_ids(text, |network| {
         check_endpoint(view, team, network, &serde_json::Value::Null)?;
@@ -85,7 +85,7 @@ pub fn judge(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiErro
         }
     }
     check_ingress(view, team, &spec)?;
-    let mut sample = container::judge(team, &sample_body(&text, &spec)?, Source::Task)?;
+    let mut sample = container::validate(team, &sample_body(&text, &spec)?, Source::Task)?;
     check_references(view, team, &mut sample, Source::Task)?;
     stored_spec::with_constraints(&text, &team.constraints)
 }

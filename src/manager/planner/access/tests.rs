@@ -5,7 +5,7 @@ use flotilla_model::{ClientRole, Resources, Team};
 use flotilla_state::{Command, FEATURE_LEVEL, Reservation, TeamStep};
 use serde_json::{Value, json};
 
-use super::container::{Source, judge, judge_update};
+use super::container::{Source, validate, validate_update};
 use super::*;
 use crate::view::testing::{World, reservation};
 
@@ -21,7 +21,7 @@ fn shop() -> Team {
 }
 
 fn with_host(team: &Team, host: &str) -> Result<Value, ApiError> {
-    judge(
+    validate(
         team,
         format!(r#"{{"Image":"a","HostConfig":{{{host}}}}}"#).as_bytes(),
         Source::Client,
@@ -127,12 +127,12 @@ fn limits_cannot_be_removed() {
         let name = field.split('"').nth(1).unwrap();
         assert_refused(with_host(&shop(), field), name);
         assert_refused(
-            judge_update(&shop(), format!("{{{field}}}").as_bytes()),
+            validate_update(&shop(), format!("{{{field}}}").as_bytes()),
             name,
         );
     }
     assert_eq!(
-        judge_update(&shop(), br#"{"PidsLimit":-1}"#).unwrap(),
+        validate_update(&shop(), br#"{"PidsLimit":-1}"#).unwrap(),
         json!({"PidsLimit": 4096})
     );
 }
@@ -151,7 +151,7 @@ fn a_field_in_two_spellings_is_rejected() {
 fn references_are_limited_to_the_team() {
     let world = world();
     let check = |body: Value| {
-        let mut body = judge(&shop(), body.to_string().as_bytes(), Source::Client)?;
+        let mut body = validate(&shop(), body.to_string().as_bytes(), Source::Client)?;
         world
             .view(|view| check_references(view, &shop(), &mut body, Source::Client))
             .map(|()| body)
@@ -188,7 +188,7 @@ fn references_are_limited_to_the_team() {
 }
 
 #[test]
-fn labels_of_images_are_judged() {
+fn labels_of_images_are_validated() {
     let check = |own: &[&str], labels: Value| {
         world().view(|view| {
             check_inherited_labels(view, &shop(), own, &json!({ "Labels": labels }).to_string())
@@ -298,15 +298,16 @@ fn an_operator_scales_without_seeing_or_losing_secret_values() {
 
 #[test]
 fn unknown_parameters_are_dropped_and_harmful_ones_refused() {
-    let judged = |query| parameters::judge(&Query::parse(query).unwrap()).map(|it| it.encode());
-    assert_eq!(judged("name=a&Image=b&name=c&link=0").unwrap(), "name=a");
+    let validated =
+        |query| parameters::validate(&Query::parse(query).unwrap()).map(|it| it.encode());
+    assert_eq!(validated("name=a&Image=b&name=c&link=0").unwrap(), "name=a");
     for query in [
         "fromSrc=http://a",
         "checkpoint-dir=/",
         "link=1",
         "ps_args=eww",
     ] {
-        assert_refused(judged(query), query.split('=').next().unwrap());
+        assert_refused(validated(query), query.split('=').next().unwrap());
     }
 }
 
@@ -330,5 +331,5 @@ fn no_port_is_published_without_a_claim() {
     }
     with_host(&shop(), r#""NetworkMode":"none","PortBindings":{}"#).unwrap();
     let task = br#"{"Image":"a","HostConfig":{"PublishAllPorts":true}}"#;
-    assert_refused(judge(&shop(), task, Source::Task), "--publish");
+    assert_refused(validate(&shop(), task, Source::Task), "--publish");
 }

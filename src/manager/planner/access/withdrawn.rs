@@ -130,7 +130,7 @@ pub fn used_by_network(team: &Team, network: &Network) -> Option<Grant> {
 
 /// Returns the withdrawn grants without which a service's spec is refused.
 pub fn used_by_service(view: &View<'_>, team: &Team, service: &Service) -> BTreeSet<Grant> {
-    let is_allowed = |team: &Team| service::judge(view, team, &service.spec.text).is_ok();
+    let is_allowed = |team: &Team| service::validate(view, team, &service.spec.text).is_ok();
     let mut used = BTreeSet::new();
     // Withdrawing them one by one leaves a set that suffices, also if several allow the same.
     let mut former = with_withdrawn(team);
@@ -176,7 +176,7 @@ pub fn check_stored_spec(
     team: &Team,
     spec: &VersionedSpec,
 ) -> Result<(), ApiError> {
-    service::judge(view, team, &spec.text)?;
+    service::validate(view, team, &spec.text)?;
     let image = spec.read()?.task.container.image;
     match used_by_image(view, team, &image) {
         Some(grant) => Err(needs_grant(team, format!("the image {image:.200}"), &grant)),

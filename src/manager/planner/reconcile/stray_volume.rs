@@ -131,7 +131,7 @@ struct Usage {
     ref_count: i64,
 }
 
-/// Judges a stray volume by the engine's response to `GET /system/df`. `reserved` is the time at which the abandoned
+/// Evaluates a stray volume by the engine's response to `GET /system/df`. `reserved` is the time at which the abandoned
 /// create reserved it, by the manager's clock.
 pub fn stray_verdict(
     disk_usage: &[u8],

@@ -19,7 +19,7 @@ use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
-use super::request::{judge_body, set_body, set_query};
+use super::request::{set_body, set_query, validate_body};
 use super::{images, withdrawn};
 use crate::Proxy;
 use crate::docker::exec;
@@ -43,7 +43,7 @@ pub(super) async fn create(
         Some(_) => Source::ClientWithFiles,
         None => Source::Client,
     };
-    let mut body = container::judge(team, &exchange.read_body().await?, source)?;
+    let mut body = container::validate(team, &exchange.read_body().await?, source)?;
     // A volume that seems new may exist on a node that has not synced yet.
     proxy.fleet.until_listed().await;
     proxy
@@ -85,9 +85,9 @@ pub(super) async fn existing(
         }
         Operation::ContainerRename => check_new_name(team, exchange),
         Operation::ContainerUpdate => {
-            judge_body(exchange, |body| container::judge_update(team, body)).await
+            validate_body(exchange, |body| container::validate_update(team, body)).await
         }
-        Operation::ExecCreate => judge_body(exchange, |body| objects::exec(team, body)).await,
+        Operation::ExecCreate => validate_body(exchange, |body| objects::exec(team, body)).await,
         Operation::ContainerExtract => check_archive(proxy, team, exchange).await,
         _ => Ok(()),
     }

@@ -63,7 +63,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     // Only a team with the grant for builds gets that far.
     if operation != Operation::Build {
-        let query = parameters::judge(&exchange.query()?)?;
+        let query = parameters::validate(&exchange.query()?)?;
         request::set_query(&mut exchange, &query)?;
     }
     request::normalise(&mut exchange).await?;
@@ -219,7 +219,7 @@ async fn confine(
             images::expect_builds(team)?
         }
         O::Auth => {
-            request::judge_body(exchange, |body| {
+            request::validate_body(exchange, |body| {
                 flotilla_planner::access::objects::login(team, body)
             })
             .await?

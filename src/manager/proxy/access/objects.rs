@@ -8,7 +8,7 @@ use flotilla_planner::access::{admin_only, objects, ownership};
 use http::StatusCode;
 
 use super::containers::own_id;
-use super::request::{judge_body, set_body};
+use super::request::{set_body, validate_body};
 use super::withdrawn;
 use crate::Proxy;
 use crate::docker::volumes::no_such_volume;
@@ -23,12 +23,12 @@ pub(super) async fn network(
     let operation = exchange.route.operation;
     if operation == Operation::NetworkCreate {
         proxy.fleet.until_listed().await;
-        let judge = |body: &[u8]| {
+        let validate = |body: &[u8]| {
             proxy
                 .manager
                 .view(|view| objects::network(view, team, body))
         };
-        return judge_body(exchange, judge).await;
+        return validate_body(exchange, validate).await;
     }
     let reference = exchange.name().to_owned();
     let builtin = is_builtin(&reference).then(|| reference.clone());
@@ -75,8 +75,8 @@ pub(super) async fn volume(
     let manager = &proxy.manager;
     match exchange.route.operation {
         Operation::VolumeCreate => {
-            let judge = |body: &[u8]| manager.view(|view| objects::volume(view, team, body));
-            judge_body(exchange, judge).await.map(|()| None)
+            let validate = |body: &[u8]| manager.view(|view| objects::volume(view, team, body));
+            validate_body(exchange, validate).await.map(|()| None)
         }
         _ if manager.view(|view| ownership::owns_volume(view, &team.name, exchange.name())) => {
             Ok(None)

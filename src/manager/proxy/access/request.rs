@@ -65,13 +65,13 @@ pub(super) fn set_body(exchange: &mut Exchange, body: impl Into<Bytes>) {
     *exchange.request.body_mut() = full(body);
 }
 
-/// Replaces the body with what `judge` makes of it.
-pub(super) async fn judge_body(
+/// Replaces the body with what `validate` makes of it.
+pub(super) async fn validate_body(
     exchange: &mut Exchange,
-    judge: impl FnOnce(&[u8]) -> Result<Value, ApiError>,
+    validate: impl FnOnce(&[u8]) -> Result<Value, ApiError>,
 ) -> Result<(), ApiError> {
-    let judged = judge(&exchange.read_body().await?)?;
-    set_body(exchange, judged.to_string());
+    let validated = validate(&exchange.read_body().await?)?;
+    set_body(exchange, validated.to_string());
     Ok(())
 }
 

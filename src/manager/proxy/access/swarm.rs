@@ -35,7 +35,7 @@ pub(super) async fn service(
 ) -> Result<(), ApiError> {
     let operation = exchange.route.operation;
     if operation == Operation::ServiceCreate {
-        return judge_spec(proxy, team, None, exchange).await;
+        return validate_spec(proxy, team, None, exchange).await;
     }
     let found = ownership::service(&proxy.manager.cluster(), team, exchange.name())?.clone();
     exchange.route.name = found.id.to_string();
@@ -48,7 +48,7 @@ pub(super) async fn service(
             None => Ok(()),
         },
         Operation::ServiceUpdate if exchange.peer.caller.role == ClientRole::Deployer => {
-            judge_spec(proxy, team, Some(&found), exchange).await
+            validate_spec(proxy, team, Some(&found), exchange).await
         }
         Operation::ServiceUpdate if !team.withdrawn.is_empty() => proxy
             .manager
@@ -57,7 +57,7 @@ pub(super) async fn service(
     }
 }
 
-async fn judge_spec(
+async fn validate_spec(
     proxy: &Proxy,
     team: &Team,
     before: Option<&Service>,
@@ -69,7 +69,7 @@ async fn judge_spec(
     proxy.fleet.until_listed().await;
     let text = proxy
         .manager
-        .view(|view| service::judge(view, team, text))?;
+        .view(|view| service::validate(view, team, text))?;
     let image = ServiceSpec::parse(&text)?.task.container.image;
     let is_allowed = proxy.manager.view(|view| {
         may_use(view, team, &image)

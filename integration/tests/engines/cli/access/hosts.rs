@@ -309,7 +309,7 @@ fn grants(lab: &Lab) -> Result<()> {
     shop.fails("docker service rollback -d net", "--allow cap:NET_ADMIN")?;
     shop.ok("printf 'FROM busybox\\nRUN echo built > /a\\n' | docker build -q -t shop/app -")?;
     shop.prints("docker run --rm shop/app cat /a", "built")?;
-    // Each task is judged, whoever wrote its spec.
+    // Each task is validated, whoever wrote its spec.
     cluster.ok("service update -d --cap-add SYS_ADMIN net")?;
     integration::wait::until("the task to be refused", WAIT_TIMEOUT, || {
         contains(

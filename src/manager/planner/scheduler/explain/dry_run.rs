@@ -216,8 +216,8 @@ impl Planned {
                 break;
             };
             let node = chosen.node;
-            let judged = headroom.as_mut().map(|it| it.claim(input, node));
-            match judged.transpose() {
+            let claimed = headroom.as_mut().map(|it| it.claim(input, node));
+            match claimed.transpose() {
                 Ok(warning) => {
                     one.warning = warning.flatten();
                     return one;

@@ -56,7 +56,7 @@ fn branch(view: &View<'_>, node: NodeId, keys: &[Key]) -> Branch {
         .collect()
 }
 
-/// The number of a service's tasks in each branch and on each node, to judge moves by.
+/// The number of a service's tasks in each branch and on each node, by which moves are rated.
 #[derive(Debug)]
 pub struct Distribution<'a> {
     view: &'a View<'a>,

@@ -22,7 +22,7 @@ use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
 use crate::access::check_references;
-use crate::access::container::{Source, judge};
+use crate::access::container::{Source, validate};
 use crate::overlay::Program;
 use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{backend_ports, ports, sockets};
@@ -200,7 +200,7 @@ impl Waiting {
         let body = self.with_context(node, create_body);
         let body = body.map_err(|rejected| Unplaceable::Conflict(rejected.0))?;
         let body = match &self.team {
-            Some(team) => judge(team, &body, Source::Task)
+            Some(team) => validate(team, &body, Source::Task)
                 .map_err(conflict)?
                 .to_string()
                 .into(),
@@ -283,8 +283,8 @@ impl Waiting {
     ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
         let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
         if let Some(team) = &self.team {
-            let mut judged = serde_json::from_slice(&body).unwrap_or_default();
-            check_references(view, team, &mut judged, Source::Task).map_err(conflict)?;
+            let mut validated = serde_json::from_slice(&body).unwrap_or_default();
+            check_references(view, team, &mut validated, Source::Task).map_err(conflict)?;
         }
         let body = with_ingress_network(body, view.cluster, &self.spec);
         let body = match is_encrypted(view.cluster, &self.service) {
