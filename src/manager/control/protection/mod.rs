@@ -4,8 +4,9 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `rounds` | the background task |
-//! | `standbys` | choosing them, and installing promoted copies |
+//! | `standbys` | choosing them |
 //! | `promotion` | failover |
+//! | `installation` | the last step of a failover, on the keeper |
 //! | `repository` | setting it, and opening it for jobs |
 //! | `backups` | backups and restores |
 //! | `catalogue` | what the repository has, by the names that users know |
@@ -13,6 +14,7 @@
 
 mod backups;
 mod catalogue;
+mod installation;
 mod operations;
 mod promotion;
 mod repository;

@@ -1,12 +1,10 @@
-//! Chooses standby nodes, gives them the images that they would need, and installs promoted copies.
+//! Chooses standby nodes, and gives them the images that they would need.
 
 use std::time::Duration;
 
-use flotilla_engine::ListKind;
 use flotilla_model::NodeId;
 use flotilla_planner::protection::{copies, copy_of, keeper_obstacle, primary_status};
 use flotilla_planner::scheduler::StandbyGroup;
-use flotilla_protocol::keeper::{Content, Installation, Job};
 use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
 use flotilla_state::protection::ProtectionStep;
@@ -113,27 +111,5 @@ impl Protector {
             true => group.best,
             false => group.current,
         }
-    }
-
-    /// Makes a promoted copy the content of its volume.
-    pub(super) async fn install(&self, term: &Term, name: &str, pairing: u64) -> Result<(), Error> {
-        let volume = record(&self.core.cluster(), name)?;
-        let Some(node) = volume.location.bound() else {
-            return Ok(());
-        };
-        let installation = Installation {
-            volume: name.to_owned(),
-            labels: volume.spec.labels.clone().unwrap_or_default(),
-            content: Content::Copy(pairing),
-        };
-        self.core
-            .run_on_keeper(term, node, Job::Install(installation))
-            .await?;
-        self.rescheduler
-            .host_of(node)?
-            .reread(ListKind::Volumes)
-            .await;
-        self.commit_step(term, name, ProtectionStep::Installed(pairing))
-            .await
     }
 }
