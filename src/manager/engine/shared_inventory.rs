@@ -19,14 +19,16 @@ use flotilla_runtime::clock;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raft_store::watch;
 
-use crate::OomKills;
 use crate::changes::Changes;
+use crate::{MoveHelpers, OomKills};
 
 /// The observed state of all engines.
 #[derive(Debug, Default)]
 pub struct SharedInventory {
     /// The latest out-of-memory kills.
     pub oom_kills: OomKills,
+    /// The nodes that may have the helper of a volume move.
+    pub move_helpers: MoveHelpers,
     inventory: RwLock<Inventory>,
     /// A node has changed since the outage was last updated. Written only under the inventory's write lock.
     is_outage_stale: AtomicBool,
@@ -113,6 +115,7 @@ impl SharedInventory {
     /// Returns the container as it should be listed, or `None` if it is hidden.
     fn classify(&self, container: Container) -> Option<Container> {
         if container.is_helper() {
+            self.move_helpers.note_listed(&container);
             return None;
         }
         let classification = match &self.classifier {

@@ -26,6 +26,7 @@ use crate::metrics::Metrics;
 use crate::networks::health::OverlayChecks;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::rescheduling::rebalance::AutoRebalance;
+use crate::rescheduling::volume_moves::collection::HelperCollection;
 use crate::{
     Autoscaler, Cleanup, Containers, Core, Disks, Images, LocalIngress, Networks, Nodes, Protector,
     Rescheduler, Services, StateSource, Volumes,
@@ -138,6 +139,7 @@ impl Manager {
             () = background.repeat(Replication(&self.images)) => {}
             () = self.networks.maintain_switches(term) => {}
             () = background.repeat(AutoRebalance::new(&self.rescheduler, term)) => {}
+            () = background.repeat(HelperCollection(&self.rescheduler)) => {}
             () = background.repeat(Autoscaling::new(&self.autoscaler, term)) => {}
             () = Arc::clone(&self.files).maintain() => {}
             () = self.protector.maintain(term) => {}

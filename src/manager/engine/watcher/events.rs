@@ -8,7 +8,7 @@ use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::internal_objects::{
     SWITCH_IMAGE_PREFIX, is_claim, is_disk_check_event, is_switch_event, may_be_helper_event,
 };
-use api_compat::extensions::labels::{PLACEHOLDER_IMAGE, SERVICE_NAME, SWITCH};
+use api_compat::extensions::labels::{HELPER, PLACEHOLDER_IMAGE, SERVICE_NAME, SWITCH};
 use api_compat::json::edit::Edit;
 use api_compat::json::view::Malformed;
 use api_compat::swarm::task_files;
@@ -62,7 +62,14 @@ impl Watcher {
 
     fn handle_event(&mut self, event: &Event<'_>, history: (i64, Instant)) {
         let at = event.time_nanos;
-        if !self.recent.note(event) || self.is_of_helper(event) {
+        if !self.recent.note(event) {
+            return;
+        }
+        if self.is_of_helper(event) {
+            if event.action == "create" {
+                let helpers = &self.inventory.move_helpers;
+                helpers.note_label(self.host.info.id, event.attribute(HELPER));
+            }
             return;
         }
         self.publish_event(event);

@@ -77,6 +77,7 @@ impl Watcher {
         let mut changed = Vec::new();
         for container in listed {
             unlisted.remove(&container.id);
+            self.inventory.move_helpers.note_listed(&container);
             if !self.is_known(&container) {
                 changed.push(container.id);
             }

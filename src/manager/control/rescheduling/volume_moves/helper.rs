@@ -1,7 +1,7 @@
 //! The [helper containers](crate::helper_container) of volume moves.
 //!
 //! A helper has an empty image and mounts its volumes at `/0`, `/1` and so on. A deferred job
-//! removes it after the move, even if the manager fails.
+//! removes it after the move, even if the manager fails. [`super::collection`] removes one that is created later still.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,11 +48,15 @@ pub(super) async fn create_on_engine(
     .await
 }
 
-/// Removes the helpers of an engine that copy volumes, except those of the moves in `needed`.
-pub(super) async fn remove_all(host: &Host, needed: &BTreeSet<String>) -> Result<(), Error> {
+/// Removes the helpers of an engine that copy volumes, except those of the moves that need them. `is_needed` is asked
+/// after the helpers are listed, so it knows every move that has one.
+pub(super) async fn remove_all(
+    host: &Host,
+    is_needed: impl Fn(RequestId) -> bool,
+) -> Result<(), Error> {
     for helper in in_time(host, HelperContainer::list(host, None)).await? {
         // The helpers of tasks and uploads have other labels.
-        if helper.label.parse::<RequestId>().is_ok() && !needed.contains(&helper.label) {
+        if helper.label.parse().is_ok_and(|id| !is_needed(id)) {
             in_time(host, host.remove_container(&helper.id, Removal::Force)).await?;
             // Another helper may have the same image, which is then removed with that one.
             let _ = in_time(host, host.remove_image(&helper.image)).await;

@@ -15,6 +15,7 @@
 //! **Invariant**: the new copy is used only once it was checked, and only if no container has run with the old one
 //! since.
 
+pub(crate) mod collection;
 mod copy;
 mod digest;
 mod error;
@@ -398,8 +399,8 @@ impl Rescheduler {
     ) -> Result<(), MoveError> {
         // A former leader may have left helpers behind.
         for host in [from, to] {
-            let needed = self.moves_with_helpers(Some(moving.id));
-            let removed = helper::remove_all(host, &needed).await;
+            let is_needed = |id| id != moving.id && self.is_copying(id);
+            let removed = helper::remove_all(host, is_needed).await;
             removed.map_err(|error| MoveError::on(host, error))?;
         }
         let source = helper::create_on_engine(from, moving.id, &moving.volumes, Access::Read).await;
@@ -592,15 +593,13 @@ impl Rescheduler {
     pub(crate) async fn remove_helpers(&self, host: &Host) -> Result<(), JobError> {
         // An unmounted volume could be pruned. A prune first checks for containers that are being created.
         let _guard = self.volumes.lock_for_removal(host.info.id).await;
-        let needed = self.moves_with_helpers(None);
-        Ok(helper::remove_all(host, &needed).await?)
+        Ok(helper::remove_all(host, |id| self.is_copying(id)).await?)
     }
 
-    /// Returns the IDs of the moves that copy now, except one.
-    fn moves_with_helpers(&self, except: Option<RequestId>) -> BTreeSet<String> {
+    /// Returns true if this move copies now, so that it needs its helpers.
+    fn is_copying(&self, id: RequestId) -> bool {
         let cluster = self.core.cluster();
-        let copying = cluster.volume_moves().filter(|one| one.is_copying());
-        let copying = copying.filter(|one| Some(one.id) != except);
-        copying.map(|one| one.id.to_string()).collect()
+        let mut moves = cluster.volume_moves();
+        moves.any(|moving| moving.id == id && moving.is_copying())
     }
 }
