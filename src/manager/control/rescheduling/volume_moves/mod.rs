@@ -21,6 +21,7 @@ mod digest;
 mod error;
 mod helper;
 mod keepers;
+mod stops;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,6 @@ use http::StatusCode;
 use super::Rescheduler;
 use crate::Error;
 use crate::containers::create_spec::CreateSpec;
-use crate::engine_calls::stop;
 use crate::job_error::JobError;
 use crate::leader::term::Term;
 use copy::Progress;
@@ -299,6 +299,7 @@ impl Rescheduler {
         else {
             return Ok(());
         };
+        stops::until_earlier_ones_arrived(term, &moving).await;
         self.restart_users(host, &aborted.running).await?;
         self.core.commit(Command::EndVolumeMove { id }).await?;
         Ok(())
@@ -428,7 +429,7 @@ impl Rescheduler {
         let placements = moving.running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
         let ids = Vec::from_iter(placements.filter_map(|placement| placement.container));
-        join_all(ids.iter().map(|id| stop(from, *id))).await;
+        join_all(ids.iter().map(|id| stops::stop(&self.core, from, *id))).await;
         for id in ids {
             self.core.keep_stopped(from, id).await?;
         }
