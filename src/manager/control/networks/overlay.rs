@@ -327,16 +327,18 @@ pub(crate) async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Err
     prune_images_except(host, &[]).await
 }
 
-/// Like [`prune_images`], but keeps these.
+/// Like [`prune_images`], but keeps the images that have the names of these.
 pub(crate) async fn prune_images_except(
     host: &Host,
     kept: &[SwitchImage],
 ) -> Result<(), flotilla_engine::Error> {
     let is_kept = |image: Json<'_>| {
-        let hash = image
-            .at(&["Labels", labels::SWITCH])
-            .and_then(|it| it.str());
-        hash.is_some_and(|hash| kept.iter().any(|it| it.name().ends_with(&*hash)))
+        let tags = image.get("RepoTags");
+        let mut tags = tags
+            .iter()
+            .flat_map(Json::elements)
+            .filter_map(|tag| tag.str());
+        tags.any(|tag| kept.iter().any(|image| image.name() == tag))
     };
     let listed = host.list_images(labels::SWITCH).await?;
     let listed = Json::parse(&listed).map_err(|why| host.client.invalid_response(why))?;

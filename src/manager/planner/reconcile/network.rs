@@ -35,7 +35,8 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     };
     view.inventory.node(node).is_some_and(|seen| {
         seen.images.has_switch_image()
-            && (image_of_checks(view, seen).is_none() || has_image_of_agent(view, seen))
+            && image_of_checks(view, seen)
+                .is_none_or(|image| is_duplicated(image, seen) || has_image_of_agent(view, seen))
             && !seen.networks.items.iter().any(|it| is_bridge(it))
             && view.inventory.switches.on(node).next().is_none()
             && !crate::agents::ingress::wanted_nodes(view).contains_key(&node)
@@ -46,6 +47,13 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
 pub fn image_of_checks<'a>(view: &'a View<'a>, node: &Node) -> Option<&'a SwitchImage> {
     view.cluster.image_records(node.info.id)?;
     overlay::program_image(view, node, Program::Switch).ok()
+}
+
+/// Returns true if the node has imported an image twice, for example for a check and a switch at the same time. The first
+/// copy has lost its tag.
+fn is_duplicated(image: &SwitchImage, node: &Node) -> bool {
+    let tags = node.images.switch_image_tags();
+    tags.filter(|tag| *tag == image.tag()).count() > 1
 }
 
 /// Returns true if the node has the image of one of this manager's agents. Any other image may be that of another
