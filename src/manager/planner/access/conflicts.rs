@@ -5,9 +5,10 @@
 use std::fmt::Display;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::TeamName;
+use flotilla_model::{ContainerId, TeamName};
 use flotilla_state::Cluster;
 
+use super::adoption::team_of_container;
 use super::ownership::team_of_id;
 use crate::view::View;
 
@@ -44,7 +45,7 @@ pub fn hide_name_holder(view: &View<'_>, team: &TeamName, name: &str, error: Api
         return error;
     };
     let owner = match holder.split('"').nth(1).and_then(|id| id.parse().ok()) {
-        Some(id) => team_of_id(view, id),
+        Some(id) => team_of_id(view, id).or_else(|| team_of_orphan(view, id)),
         None => {
             let reserved = view.cluster.placement_named(name);
             reserved.and_then(|placement| placement.team.as_ref())
@@ -58,12 +59,25 @@ pub fn hide_name_holder(view: &View<'_>, team: &TeamName, name: &str, error: Api
     ))
 }
 
+/// Returns the team of a container whose create was abandoned. It keeps its name until the cluster has removed it.
+fn team_of_orphan<'a>(view: &View<'a>, id: ContainerId) -> Option<&'a TeamName> {
+    let container = view.inventory.get(&id)?;
+    if view.cluster.placement(container.request?).is_some() {
+        return None;
+    }
+    team_of_container(view, container).map(|team| &team.name)
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use api_compat::extensions::labels;
+    use flotilla_model::inventory::Images;
     use serde_json::json;
 
     use super::*;
-    use crate::view::testing::{World, owner};
+    use crate::view::testing::{CLUSTER, World, owner};
 
     #[test]
     fn only_a_team_is_not_told_foreign_names() {
@@ -100,6 +114,31 @@ mod tests {
                 .message;
             assert_eq!(message.contains(&holder), is_shown, "{message}");
             assert_eq!(message.contains("another owner's"), !is_shown, "{message}");
+        }
+    }
+
+    #[test]
+    fn the_container_of_an_abandoned_create_is_shown_only_to_its_team() {
+        let mut world = World::with_teams(1);
+        let images = Images::read(br#"[{"Id": "sha256:a"}]"#).unwrap();
+        world.sees(1, |node| node.images = Arc::new(images));
+        let item = json!({
+            "Id": "01".repeat(32), "Names": ["/web"], "Image": "app", "ImageID": "sha256:a",
+            "Labels": {labels::ID: "01".repeat(16), labels::CLUSTER: CLUSTER, labels::TEAM: "shop"},
+        });
+        let holder = world.lists_container(1, &item).id.to_string();
+        for (reader, is_shown) in [("shop", true), ("blog", false)] {
+            let error = ApiError::conflict(format!(
+                "The container name \"/web\" {NAME_IN_USE}\"{holder}\"."
+            ));
+            let reader = owner(reader).unwrap();
+            let error = world.view(|view| hide_name_holder(view, &reader, "web", error));
+            assert_eq!(
+                error.message.contains(&holder),
+                is_shown,
+                "{}",
+                error.message
+            );
         }
     }
 }
