@@ -20,7 +20,8 @@ pub struct Agent {
     pub phase: Phase,
     /// Its keys, once it has started.
     pub keys: Option<Keys>,
-    generation: u32,
+    /// Its generation, which each upgrade raises.
+    pub generation: u32,
     revision: u64,
     /// The number of configurations that it has accepted.
     pub(super) updates: u64,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_protocol::{Configuration, resolv_conf};
+use flotilla_protocol::{Configuration, disk_check, resolv_conf};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -312,12 +312,9 @@ impl Engine {
         state.mount_events(&id, "mount");
         state.network_events(&id, "connect");
         state.container_event(&id, "start", &[]);
-        if state
-            .resolve_container(&id)?
-            .command
-            .first()
-            .map(String::as_str)
-            == Some(resolv_conf::COMMAND)
+        let program = state.resolve_container(&id)?.command.first();
+        if program
+            .is_some_and(|name| [resolv_conf::COMMAND, disk_check::COMMAND].contains(&&**name))
         {
             state.end(&id, 0);
         }

@@ -23,6 +23,7 @@ mod switches;
 #[cfg(test)]
 mod tests;
 mod trees;
+mod usage;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -80,6 +81,7 @@ struct State {
     subscribers: Vec<mpsc::Sender<Bytes>>,
     waiters: Vec<Waiter>,
     journal: Option<journal::Journal>,
+    usage: usage::Usage,
 }
 
 /// An in-memory Docker Engine.

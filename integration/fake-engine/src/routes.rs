@@ -118,6 +118,10 @@ impl Engine {
                 empty(204)
             }
             ["containers", id, "json"] if get => json(200, self.inspect(id)?),
+            ["containers", id, "stats"] if get => json(200, self.stats(id)?),
+            ["containers", id, "logs"] if get => {
+                text(200, "application/vnd.docker.raw-stream", self.log(id)?)
+            }
             ["containers", id, "changes"] if get => {
                 self.inspect(id)?;
                 json(200, "null\n".to_owned())

@@ -7,14 +7,16 @@ use flotilla_protocol::configuration::VARIABLE;
 use flotilla_protocol::{Configuration, Report, SwitchRequest};
 use serde_json::Value;
 
-use crate::Engine;
+use crate::{Engine, Image};
 
 impl Engine {
-    /// Returns true if the engine has a switch image.
-    pub fn has_switch_image(&self) -> bool {
-        let state = self.lock();
-        let mut labels = state.images.values().flat_map(|image| &image.labels);
-        labels.any(|(name, _)| name == labels::SWITCH)
+    /// Returns the images of the switch and the agents.
+    pub fn program_images(&self) -> Vec<Image> {
+        let is_program =
+            |image: &Image| image.labels.iter().any(|(name, _)| name == labels::SWITCH);
+        let mut images = self.images();
+        images.retain(is_program);
+        images
     }
 
     /// Makes its switches look like those of a release that did not record their image.

@@ -3,12 +3,10 @@
 //! **Invariant**: after the faults, every ingress routes to exactly the running tasks, and all tunnels accept each
 //! other's keys at every moment of a rotation.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fake_engine::agents::Agent;
-use flotilla_protocol::agent::{Kind, Phase, PublicKey};
+use flotilla_protocol::agent::Kind;
 use flotilla_runtime::clock;
 use futures_util::future::LocalBoxFuture;
 use http::Method;
@@ -20,9 +18,11 @@ use crate::client::Client;
 use crate::focus::one_of;
 use crate::host::Fault;
 use crate::seed::{heal, millis, rates, serving, start_time};
+use crate::snapshot::agents::{active_agents, check_keys, check_routes};
 use crate::steps::Crash;
 use crate::world::{World, WorldConfig};
 
+const SERVICE: &str = "web";
 const SETTLE_TIME: Duration = Duration::from_secs(150);
 
 /// Simulates one seed, and returns the violations.
@@ -68,23 +68,23 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     inject_faults(client, rng).await;
     heal(world);
     sleep(SETTLE_TIME).await;
-    check_routes(world)?;
+    check_routes(world, SERVICE, world.hosts.len())?;
     restart_with_an_unlisted_node(client).await?;
     client.set("key-rotation", "5s").await;
-    let before = check_keys(world)?;
+    let before = check_keys(&world.hosts)?;
     for _ in 0..800 {
         sleep(Duration::from_millis(10)).await;
-        check_keys(world)?;
+        check_keys(&world.hosts)?;
     }
     require(
-        before.is_disjoint(&check_keys(world)?),
+        before.is_disjoint(&check_keys(&world.hosts)?),
         "a key was not rotated",
     )?;
-    client.remove_service("web").await;
+    client.remove_service(SERVICE).await;
     sleep(Duration::from_secs(30)).await;
     let mut engines = world.hosts.iter().map(|host| &host.engine);
     require(
-        engines.all(|it| it.containers().is_empty() && !it.has_switch_image()),
+        engines.all(|it| it.containers().is_empty() && it.program_images().is_empty()),
         "containers or their image remain",
     )?;
     require(
@@ -112,7 +112,7 @@ async fn deploy(client: &Client) -> Result<(), String> {
         ),
         (
             "/services/create",
-            json!({"Name": "web", "TaskTemplate": task, "Mode": {"Global": {}}, "EndpointSpec": ports}),
+            json!({"Name": SERVICE, "TaskTemplate": task, "Mode": {"Global": {}}, "EndpointSpec": ports}),
         ),
     ];
     for (path, body) in requests {
@@ -161,8 +161,8 @@ async fn restart_with_an_unlisted_node(client: &Client) -> Result<(), String> {
         "a setting was refused",
     )?;
     sleep(Duration::from_secs(2)).await;
-    check_routes(world)?;
-    for agent in &agents(world, Kind::Ingress)?[1..] {
+    check_routes(world, SERVICE, world.hosts.len())?;
+    for agent in &active_agents(&world.hosts, Kind::Ingress)?[1..] {
         let configuration = agent.ingress().unwrap_or_default();
         let is_current = configuration.health_port == 4800 && configuration.unobserved.len() == 1;
         require(
@@ -171,84 +171,7 @@ async fn restart_with_an_unlisted_node(client: &Client) -> Result<(), String> {
         )?;
     }
     sleep(4 * SETTLE_TIME).await;
-    check_routes(world)
-}
-
-/// Returns each host's only agent of a kind.
-fn agents(world: &World, kind: Kind) -> Result<Vec<Agent>, String> {
-    let of_hosts = world.hosts.iter().map(|host| {
-        let all = host
-            .engine
-            .containers()
-            .into_iter()
-            .filter_map(|it| Some((it.phase.is_up(), it.agent?)));
-        match &all
-            .filter(|(_, agent)| agent.kind == kind)
-            .collect::<Vec<_>>()[..]
-        {
-            [(true, only)] if only.phase == Phase::Active => Ok(Agent::clone(only)),
-            all => Err(format!(
-                "{} lacks a single active {kind}: {all:?}",
-                host.name
-            )),
-        }
-    });
-    of_hosts.collect()
-}
-
-fn check_routes(world: &World) -> Result<(), String> {
-    let containers = world.hosts.iter().flat_map(|host| host.engine.containers());
-    let tasks = containers.filter(|it| it.phase.is_up() && !it.ports.is_empty());
-    let tasks: BTreeSet<_> = tasks.map(|it| format!("{:.16}", it.id)).collect();
-    require(
-        tasks.len() == world.hosts.len(),
-        &format!("tasks are missing: only {tasks:?} run"),
-    )?;
-    let all = agents(world, Kind::Ingress)?;
-    let keys: BTreeSet<_> = all
-        .iter()
-        .map(|it| it.keys.map(|keys| keys.current))
-        .collect();
-    for configuration in all.iter().map(|it| it.ingress().unwrap_or_default()) {
-        let backends = configuration
-            .ports
-            .iter()
-            .flat_map(|it| &it.services)
-            .flat_map(|it| &it.backends);
-        let routed: BTreeSet<_> = backends
-            .filter(|it| it.accepts && it.is_relayed)
-            .map(|it| it.container.to_string())
-            .collect();
-        let known: BTreeSet<_> = configuration.nodes.values().map(|it| it.key).collect();
-        require(
-            (&routed, &known) == (&tasks, &keys),
-            &format!("outdated: {configuration:?}"),
-        )?;
-    }
-    Ok(())
-}
-
-/// Returns the keys that the tunnels use.
-fn check_keys(world: &World) -> Result<BTreeSet<PublicKey>, String> {
-    let all = agents(world, Kind::Tunnel)?;
-    let in_use: BTreeSet<_> = all.iter().filter_map(|it| Some(it.keys?.current)).collect();
-    for agent in &all {
-        let peers = agent
-            .tunnel()
-            .unwrap_or_default()
-            .peers
-            .into_values()
-            .map(|it| it.keys);
-        let accepted = peers
-            .chain(agent.keys)
-            .flat_map(|it| [Some(it.current), it.next])
-            .flatten();
-        require(
-            in_use.is_subset(&accepted.collect()),
-            "a tunnel uses a key that a peer lacks",
-        )?;
-    }
-    Ok(in_use)
+    check_routes(world, SERVICE, world.hosts.len())
 }
 
 pub(crate) fn require(holds: bool, violation: &str) -> Result<(), String> {

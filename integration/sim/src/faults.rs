@@ -76,6 +76,26 @@ pub enum Effect {
     PromotedCopy,
     /// A volume moved to its standby.
     MovedToStandby,
+    /// A manager was stopped gracefully.
+    GracefulShutdown,
+    /// An agent was replaced by a newer generation.
+    UpgradedAgent,
+    /// A tunnel's key was replaced.
+    RotatedKey,
+    /// A container ran with a client's edited files.
+    UploadedEdit,
+    /// The cluster noticed that a node's disk was full.
+    FullNodeDisk,
+    /// Garbage collection removed an image.
+    CollectedImage,
+    /// The webhook received an alert.
+    DeliveredAlert,
+    /// The autoscaler added replicas.
+    ScaledUp,
+    /// A rebalance moved a container.
+    Rebalanced,
+    /// A volume without a standby copy moved to another node.
+    MovedVolume,
     /// A message between managers was lost or duplicated at random.
     DisturbedMessage,
     /// A message between managers was dropped by a partition.
@@ -121,6 +141,16 @@ impl Effect {
             Self::StoppedForCopy,
             Self::PromotedCopy,
             Self::MovedToStandby,
+            Self::GracefulShutdown,
+            Self::UpgradedAgent,
+            Self::RotatedKey,
+            Self::UploadedEdit,
+            Self::FullNodeDisk,
+            Self::CollectedImage,
+            Self::DeliveredAlert,
+            Self::ScaledUp,
+            Self::Rebalanced,
+            Self::MovedVolume,
         ];
         if managers > 1 {
             expected.extend([

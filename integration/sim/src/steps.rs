@@ -48,7 +48,7 @@ impl Incarnation {
     /// Ends the incarnation. Its tasks can do no more I/O, and are cancelled later.
     pub(super) fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
-        self.ended.notify_one();
+        self.ended.notify_waiters();
     }
 
     /// Waits until the incarnation ends.

@@ -1,28 +1,18 @@
 //! Crashes the manager while a client deploys a container that binds its files, and checks what the nodes end up with.
-//!
-//! The client has a read-only directory and a writable one. Each has one file, whose name and text are its version.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use flotilla_model::admin_api::{FILES, UPLOADS};
-use flotilla_model::files::{
-    Challenge, Content, Delta, Description, Entry, Hasher, MAX_ROUNDS, Manifest, Need, Origin,
-    Report, Source, SourceKind, Version,
-};
+use flotilla_model::files::Origin;
 use flotilla_runtime::clock;
 use futures_util::future::LocalBoxFuture;
-use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::sleep;
 
-use crate::client::{Client, Reply};
+use crate::client::{Client, PATHS};
 use crate::seed::{heal, serving, start_time};
 use crate::steps::Crash;
 use crate::world::{World, WorldConfig};
-
-const PATHS: [&str; 2] = ["/home/p/conf", "/home/p/data"];
 
 /// Cuts the manager's power at this step of a first deploy and an edit. Returns the violations, or `None` if the deploys
 /// have fewer steps.
@@ -77,12 +67,7 @@ async fn check_written_data_outlives_uploads(client: &Client) {
     deploy(client, "3").await;
     sleep(Duration::from_secs(100)).await;
     expect_mounted(world, "2=w 3=3");
-    let stored = match client.send(Method::GET, FILES, Value::Null).await {
-        Reply::Received(_, body) => serde_json::from_slice::<Vec<Value>>(&body)
-            .unwrap_or_default()
-            .len(),
-        _ => 0,
-    };
+    let stored = client.stored_files().await.unwrap_or_default();
     let volumes: Vec<_> = world
         .hosts
         .iter()
@@ -123,111 +108,13 @@ fn expect_mounted(world: &World, expected: &str) {
     }
 }
 
-/// Replaces the container, as `flotilla connect` would serve it. Returns `None` if a request fails.
+/// Replaces the container. Returns `None` if a request fails.
 async fn deploy(client: &Client, version: &str) -> Option<()> {
-    client
-        .send(Method::DELETE, "/containers/web?force=1", Value::Null)
-        .await;
     let binds = [
         format!("{}:/conf:ro", PATHS[0]),
         format!("{}:/data", PATHS[1]),
     ];
     let body =
-        json!({"Image": "busybox", "Cmd": ["sleep", "1000"], "HostConfig": {"Binds": binds}})
-            .to_string();
-    let mut report = Report::default();
-    for _ in 0..MAX_ROUNDS {
-        match client
-            .send_bytes(
-                Method::POST,
-                "/containers/create?name=web",
-                body.clone().into(),
-                Some(&report),
-            )
-            .await
-        {
-            reply if reply.is(201) => break,
-            Reply::Received(_, body) => {
-                respond(client, Challenge::from_error(&body)?, version, &mut report).await?
-            }
-            _ => return None,
-        }
-    }
-    client
-        .send(Method::POST, "/containers/web/start", Value::Null)
-        .await
-        .is(204)
-        .then_some(())
-}
-
-async fn respond(
-    client: &Client,
-    challenge: Challenge,
-    version: &str,
-    report: &mut Report,
-) -> Option<()> {
-    let Need::Content { upload, .. } = challenge.need else {
-        let sources = PATHS.map(|path| {
-            (
-                path.to_owned(),
-                Source {
-                    kind: SourceKind::Directory,
-                    is_linked: false,
-                },
-            )
-        });
-        report.description = Some(Description {
-            sources: sources.into(),
-            ..Description::default()
-        });
-        return Some(());
-    };
-    let entry = |path: &str, content| Entry {
-        path: path.to_owned(),
-        mode: 0o755,
-        owner: (0, 0),
-        modified: 0,
-        content,
-    };
-    let entries = vec![
-        entry("", Content::Directory),
-        entry(
-            version,
-            Content::File(version.len() as u64, Hasher::of(version)),
-        ),
-    ];
-    let manifest = Manifest::try_from(entries.clone()).ok()?;
-    let id = manifest.id(challenge.salt);
-    for wanted in upload {
-        let delta = Delta {
-            source: wanted.source.clone(),
-            base: None,
-            node: None,
-            removed: [].into(),
-            changed: entries.clone(),
-        };
-        let head = json!(delta).to_string();
-        let body = Bytes::from(
-            [
-                &(head.len() as u64).to_be_bytes(),
-                head.as_bytes(),
-                version.as_bytes(),
-            ]
-            .concat(),
-        );
-        client
-            .send_bytes(Method::PUT, &format!("{UPLOADS}/{id}"), body, None)
-            .await
-            .is(204)
-            .then_some(())?;
-        report.uploads.insert(
-            wanted.source,
-            Version {
-                id,
-                totals: manifest.totals(),
-                stamp: None,
-            },
-        );
-    }
-    Some(())
+        json!({"Image": "busybox", "Cmd": ["sleep", "1000"], "HostConfig": {"Binds": binds}});
+    client.deploy_with_files("web", &body, version).await
 }

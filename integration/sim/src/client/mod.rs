@@ -16,12 +16,14 @@ use serde_json::{Value, json};
 use crate::isolation::names::CLIENT_PREFIX;
 use crate::world::World;
 
+mod files;
 mod images;
 mod networks;
 mod prunes;
 mod services;
 mod volumes;
 
+pub(super) use files::PATHS;
 pub(super) use services::{ServiceMode, ServiceOptions};
 
 /// The response timeout, longer than a manager ever needs.
@@ -143,6 +145,8 @@ pub(super) struct ContainerOptions {
     pub(super) volumes: Vec<String>,
     /// The host ports to publish; 0 requests an ephemeral port.
     pub(super) ports: Vec<u16>,
+    /// The node that it must be created on.
+    pub(super) node: Option<String>,
     /// Further labels.
     pub(super) labels: Vec<(&'static str, String)>,
 }
@@ -200,6 +204,9 @@ impl ContainerOptions {
         if self.memory_gib > 0 {
             body["HostConfig"]["Memory"] = json!(self.memory_gib << 30);
             body["Env"] = json!(["constraint:node==n1"]);
+        }
+        if let Some(node) = &self.node {
+            body["Env"] = json!([format!("constraint:node=={node}")]);
         }
         body
     }
@@ -442,6 +449,14 @@ impl Client {
         self.world
             .steps
             .print(format!("{}: {what}: {words}", self.name));
+        response
+    }
+
+    /// Posts a request, and writes it to the trace but not to the history.
+    pub(super) async fn post(&self, target: &str, body: Value) -> Reply {
+        let response = self.send(Method::POST, target, body.clone()).await;
+        let what = format!("{}: {target} {body}: {}", self.name, response.summary());
+        self.world.steps.print(what);
         response
     }
 

@@ -204,6 +204,18 @@ impl Client {
         Some(self.change_service(&what, &known, mark, body).await)
     }
 
+    /// Creates a service from a complete spec.
+    pub(crate) async fn create_service_from(&self, mut body: Value) -> Reply {
+        let (mark, what) = (
+            self.mark(),
+            format!("service create {}", text(&body["Name"])),
+        );
+        body["Labels"][MARK] = json!(mark);
+        let action = Action::Service(ServiceAction::Create { mark });
+        self.act(action, &what, Method::POST, "/services/create", body)
+            .await
+    }
+
     async fn change_service(&self, what: &str, known: &Value, mark: String, body: Value) -> Reply {
         let (id, what) = (text(&known["ID"]), format!("service {what}"));
         let version = &known["Version"]["Index"];

@@ -6,6 +6,8 @@
 pub(crate) const TEAMS: [&str; 2] = ["shop", "blog"];
 /// The prefix that makes a client a deployer of the team whose name follows.
 pub(crate) const CLIENT_PREFIX: &str = "team-";
+/// The prefix of the admin's containers that random operations leave alone.
+const OPERATOR_PREFIX: &str = "ops-";
 /// An admin's container and its volume. They exist until the final checks, so a team can never take their name.
 pub(crate) const PERMANENT: &str = "ops-permanent";
 /// The Compose projects for which all owners compete.
@@ -24,9 +26,9 @@ pub(crate) fn team_of(name: &str) -> Option<&'static str> {
 }
 
 /// Returns true for a container that the admins' random operations must leave alone. After a rename or a connect, its
-/// names would no longer show its owner.
+/// names would no longer show its owner, and the checks of a feature would not find it.
 pub(crate) fn is_reserved(name: &str) -> bool {
-    team_of(name).is_some() || name.ends_with(PERMANENT)
+    team_of(name).is_some() || name.contains(OPERATOR_PREFIX)
 }
 
 /// Returns true if a word is the name of another team, or of another owner's object.

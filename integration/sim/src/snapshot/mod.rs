@@ -2,20 +2,29 @@
 //!
 //! **Invariant**: engines are read directly, not through a manager's inventory.
 
+pub(super) mod agents;
 pub(super) mod services;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use api_compat::extensions::client_files::COPY_PREFIX;
+use api_compat::extensions::internal_objects::DISK_CHECK;
 use api_compat::extensions::labels;
+use fake_engine::agents::Agent;
 use fake_engine::checker::{
     self, Action, Contents, EngineContainer, Operation, Outcome, PlacementRecord, networks,
     overlay, volumes,
 };
-use fake_engine::{Attachment, Container, Engine, Network, Phase};
+use fake_engine::{Attachment, Container, Engine, Image, Network, Phase};
+use flotilla_planner::overlay::SwitchImage;
+use flotilla_protocol::agent::Kind;
 use flotilla_state::{Cause, Cluster, Tombstone, superseded};
 
 use crate::state_diff;
 use crate::world::{MEMORY_GIB, World};
+
+/// The image that a node keeps for its disk checks.
+static DISK_CHECK_IMAGE: LazyLock<String> = LazyLock::new(|| SwitchImage::header_only().name());
 
 impl World {
     /// Returns the violations of a settled cluster.
@@ -124,6 +133,7 @@ impl World {
             |container: &Container| self.label(&container.labels, labels::SWITCH).is_some();
         let (switches, mut containers): (Vec<_>, Vec<_>) =
             engine.containers().into_iter().partition(is_switch);
+        let has_switch_image = self.has_switch_image(engine, &switches);
         // Retained containers are checked separately.
         containers.retain(|container| !self.is_retained(container, seen));
         let node = seen
@@ -134,14 +144,16 @@ impl World {
             node.is_some_and(|node| superseded::is_superseded_volume(seen, node.id, name))
         };
         let volumes = engine.volumes().into_iter();
-        let volumes = volumes.filter(|volume| !is_left(&volume.name));
+        // Every node may have a copy of an upload. The checks of uploads look for those that remain.
+        let volumes = volumes
+            .filter(|volume| !is_left(&volume.name) && !volume.name.starts_with(COPY_PREFIX));
         Contents {
             node: engine.name().to_owned(),
             members: containers
                 .iter()
                 .flat_map(|container| self.overlay_members(container, &networks))
                 .collect(),
-            has_switch_image: engine.has_switch_image(),
+            has_switch_image,
             switches: switches
                 .iter()
                 .filter_map(|container| self.switch(container))
@@ -168,6 +180,18 @@ impl World {
                 })
                 .collect(),
         }
+    }
+
+    /// Returns true if the engine has the image of a program that only a switch could need. `programs` are its switches
+    /// and agents. A node keeps all such images while an ingress or a tunnel runs.
+    fn has_switch_image(&self, engine: &Engine, programs: &[Container]) -> bool {
+        let serves_traffic = |agent: &Agent| matches!(agent.kind, Kind::Ingress | Kind::Tunnel);
+        let mut agents = programs
+            .iter()
+            .filter_map(|program| program.agent.as_deref());
+        let is_for_checks =
+            |image: &Image| self.is_monitored() && image.tags.contains(&DISK_CHECK_IMAGE);
+        !agents.any(serves_traffic) && !engine.program_images().iter().all(is_for_checks)
     }
 
     /// Returns the request ID of a managed container.
@@ -238,7 +262,7 @@ impl World {
         Some(overlay::Switch {
             network: self
                 .label(&container.labels, labels::SWITCH)
-                .filter(|_| container.agent.is_none())?
+                .filter(|network| container.agent.is_none() && *network != DISK_CHECK)?
                 .to_owned(),
             is_up: container.phase.is_up(),
             known: known.collect(),

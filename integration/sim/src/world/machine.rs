@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use flotilla_assembly::Assembly;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
 use flotilla_model::ManagerId;
@@ -24,6 +25,7 @@ pub(super) struct Server {
     pub(super) process: Process,
     pub(super) incarnation: Arc<Incarnation>,
     pub(super) tasks: Tasks,
+    pub(super) assembly: Assembly,
 }
 
 /// The machine of one manager.

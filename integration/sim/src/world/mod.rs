@@ -4,6 +4,7 @@ mod dialers;
 mod machine;
 mod monitoring;
 mod observation;
+mod shutdown;
 mod site;
 mod startup;
 mod supervision;
@@ -81,6 +82,7 @@ struct State {
     is_stable: bool,
     /// The webhook, if managers monitor the cluster.
     webhook: Option<Arc<monitoring::PrintingWebhook>>,
+    alerts: monitoring::PastAlerts,
 }
 
 /// A simulated cluster.
@@ -229,15 +231,6 @@ impl World {
             self.steps.faults.count(Effect::NewTerm);
             process.enter(async { manager.begin_term() }).await;
         }
-    }
-
-    /// The first manager stops its background tasks, as after SIGTERM. Requests in progress continue until it is killed.
-    pub(super) fn begin_shutdown(&self) {
-        if let Some(server) = &lock(&self.machines[0].state).server {
-            server.tasks.stop();
-        }
-        let name = self.name_of(0);
-        self.steps.print(format!("{name} begins to shut down"));
     }
 
     /// Fills or frees the first manager's disk.

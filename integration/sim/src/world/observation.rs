@@ -28,6 +28,7 @@ impl World {
         };
         self.note_volumes(&before, now);
         self.lineage.note(now);
+        self.note_alerts(now);
         if now.nodes().any(|node| node.is_down()) {
             let position = self.history.position();
             self.lock().first_down.get_or_insert(position);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_assembly::{Assembly, Parts};
 use flotilla_ingress::Scope;
 use flotilla_model::encryption::{KEY_BYTES, Seal};
-use flotilla_planner::overlay::SwitchImage;
+use flotilla_planner::overlay::{Program, SwitchImage};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::scheduler::PullTo;
 use flotilla_planner::view;
@@ -77,7 +77,7 @@ impl World {
             prefix_names: false,
             configured_names: Default::default(),
             has_ingress: false,
-            switch_images: SwitchImage::headers_only(),
+            switch_images: program_images(),
         };
         let log = flotilla_control::Log {
             store,
@@ -134,6 +134,7 @@ impl World {
             process,
             incarnation,
             tasks: assembly.tasks.clone(),
+            assembly: assembly.clone(),
         });
         self.start_monitoring(number);
         self.steps.print(format!("{} serves", self.name_of(number)));
@@ -219,4 +220,18 @@ impl World {
     pub(crate) fn set_stable(&self, is_stable: bool) {
         self.lock().is_stable = is_stable;
     }
+}
+
+/// Returns the images of the node programs. Each has a name of its own, as the real ones have.
+fn program_images() -> Vec<SwitchImage> {
+    let elf_header = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0";
+    let image = |program: Program| {
+        let executable = [elf_header, program.file_name().as_bytes()].concat();
+        SwitchImage::of(program, executable.into()).expect("a valid ELF header")
+    };
+    vec![
+        SwitchImage::header_only(),
+        image(Program::Agents),
+        image(Program::Keeper),
+    ]
 }

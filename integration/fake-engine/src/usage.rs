@@ -1,0 +1,83 @@
+//! The disk usage that a disk check prints, and the CPU usage that containers report. A test sets both.
+//!
+//! **Invariant**: a container's CPU time never falls.
+
+use flotilla_protocol::disk_check::{self, FileSystem, Report};
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::{ApiError, Engine, Phase, now};
+
+/// The size of the disk.
+const DISK_BYTES: u64 = 100 << 30;
+const INODES: u64 = 1_000_000;
+
+/// The usage of an engine's host.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    disk_percent: u8,
+    /// The share of a CPU that each running container uses, in percent.
+    cpu_percent: u8,
+    /// When `cpu_percent` last changed, in nanoseconds since 1970.
+    changed_at: i64,
+    /// The CPU time until then.
+    earlier_cpu_nanos: i64,
+}
+
+impl Usage {
+    fn cpu_nanos(&self, at: i64) -> i64 {
+        self.earlier_cpu_nanos + (at - self.changed_at).max(0) / 100 * i64::from(self.cpu_percent)
+    }
+}
+
+impl Engine {
+    /// Sets how full the disk is, in percent. Writes succeed regardless.
+    pub fn set_disk_usage(&self, percent: u8) {
+        self.lock().usage.disk_percent = percent.min(100);
+    }
+
+    /// Sets the share of a CPU that each running container uses from now on, in percent.
+    pub fn set_cpu_usage(&self, percent: u8) {
+        let (usage, at) = (&mut self.lock().usage, now());
+        usage.earlier_cpu_nanos = usage.cpu_nanos(at);
+        (usage.cpu_percent, usage.changed_at) = (percent, at);
+    }
+
+    /// Returns one sample of a container's counters.
+    pub(super) fn stats(&self, reference: &str) -> Result<String, ApiError> {
+        let (state, at) = (self.lock(), now());
+        let is_up = state.resolve_container(reference)?.phase.is_up();
+        let cpu_nanos = if is_up { state.usage.cpu_nanos(at) } else { 0 };
+        let stats = json!({
+            "read": timestamp(if is_up { at } else { 0 }),
+            "cpu_stats": {"cpu_usage": {"total_usage": cpu_nanos}},
+        });
+        Ok(format!("{stats}\n"))
+    }
+
+    /// Returns a container's log, with timestamps and details. Only a disk check prints something.
+    pub(super) fn log(&self, reference: &str) -> Result<String, ApiError> {
+        let state = self.lock();
+        let container = state.resolve_container(reference)?;
+        if container.command != [disk_check::COMMAND] || container.phase != Phase::Exited {
+            return Ok(String::new());
+        }
+        let used_bytes = DISK_BYTES / 100 * u64::from(state.usage.disk_percent);
+        let disk = FileSystem {
+            used_bytes,
+            free_bytes: DISK_BYTES - used_bytes,
+            used_inodes: 0,
+            free_inodes: INODES,
+        };
+        let report = json!(Report {
+            images: disk,
+            volumes: disk,
+        });
+        Ok(format!("{}  {report}\n", timestamp(now())))
+    }
+}
+
+fn timestamp(nanos: i64) -> String {
+    let time = Timestamp::from_nanosecond(nanos.into());
+    time.unwrap_or_default().to_string()
+}
