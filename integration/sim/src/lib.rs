@@ -3,7 +3,7 @@
 //! The real managers, Raft log and proxy run against simulated engines, disks, networks and clients. Invariants are
 //! checked after every commit and again once the cluster has settled.
 //!
-//! - [`run`] derives a random workload and faults from a seed. [`run_with_teams`] adds teams to any seed.
+//! - [`run`] derives a random workload and faults from a seed. [`run_with`] chooses its teams and features instead.
 //! - [`play`] runs a scenario script.
 //! - [`create_cut_short`] crashes the manager at each step of a create.
 //! - [`upload_cut_short`] crashes it while a client's files are deployed.
@@ -48,6 +48,6 @@ pub use faults::Effect;
 pub use fuzz::FuzzTarget;
 pub use host::{Fault, Rates};
 pub use scenario::{create_cut_short, play};
-pub use seed::{Report, run, run_with_teams};
+pub use seed::{Feature, Overrides, Report, run, run_with};
 pub use steps::Crash;
 pub use uploads::upload_cut_short;

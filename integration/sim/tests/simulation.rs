@@ -1,6 +1,7 @@
 //! Seeds of the simulated world, and scenarios. `SEEDS=n` runs n seeds, starting at `FIRST=k`; `SEED=k` runs one and
 //! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
-//! `TEAMS=1` adds teams to every seed, not only to a third.
+//! `TEAMS=1` adds teams to every seed, not only to some. `FEATURES=uploads,alerts` replaces the features that each
+//! seed draws; it may also be `all`, or empty.
 //! `UPDATE=1` rewrites what is expected of the scenarios. `SCRIPT=text` plays only those with that text in their name.
 
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
+
+use flotilla_sim::{Feature, Overrides};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -81,14 +84,30 @@ fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
     })
 }
 
+/// Reads `TEAMS` and `FEATURES`.
+fn overrides() -> Overrides {
+    let features = |names: String| {
+        if names == "all" {
+            return Feature::ALL.into();
+        }
+        let names = names.split_terminator(',');
+        names.map(|name| name.parse().expect("a feature")).collect()
+    };
+    Overrides {
+        has_teams: number("TEAMS").is_some_and(|value| value > 0),
+        features: std::env::var("FEATURES").ok().map(features),
+    }
+}
+
 /// Runs the worlds of many seeds, each with the given number of managers.
 fn try_seeds(managers: usize, usual: u64) {
-    let forces_teams = number("TEAMS").is_some_and(|value| value > 0);
-    let run = if forces_teams {
-        flotilla_sim::run_with_teams
-    } else {
-        flotilla_sim::run
-    };
+    let overrides = overrides();
+    let run = |seed, managers| flotilla_sim::run_with(seed, managers, overrides.clone());
+    let variables = ["TEAMS", "FEATURES"].map(|name| {
+        let value = std::env::var(name);
+        value.map_or_else(|_| String::new(), |value| format!("{name}={value} "))
+    });
+    let variables = variables.concat();
     if let Some(seed) = number("SEED") {
         let report = simulate(run(seed, managers));
         println!("{}", report.trace);
@@ -116,9 +135,8 @@ fn try_seeds(managers: usize, usual: u64) {
                 1 => "nothing",
                 _ => "several",
             };
-            let teams = if forces_teams { "TEAMS=1 " } else { "" };
             let replay = format!(
-                "replay: {teams}SEED={seed} cargo test -p flotilla-sim --test simulation {test}"
+                "replay: {variables}SEED={seed} cargo test -p flotilla-sim --test simulation {test}"
             );
             let report = with_watchdog(&replay, || simulate(run(seed, managers)));
             crashes.fetch_add(report.crashes, Ordering::Relaxed);
@@ -140,7 +158,7 @@ fn try_seeds(managers: usize, usual: u64) {
     println!("seeds in which each fault took effect: {effects:?}");
     let failed = failed.into_inner().expect("not poisoned");
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    if seeds >= ALL_FAULTS_WITHIN {
+    if seeds >= ALL_FAULTS_WITHIN && overrides.features.is_none() {
         let mut missing = flotilla_sim::Effect::expected(managers);
         missing.retain(|effect| !effects.contains_key(effect));
         assert!(missing.is_empty(), "no seed had these faults: {missing:?}");
@@ -150,7 +168,11 @@ fn try_seeds(managers: usize, usual: u64) {
 #[test]
 fn a_seed_is_deterministic() {
     for (seed, managers) in [(0, 1), (1, 1), (2, 1), (7, 1), (8, 1), (3, 3)] {
-        let world = || simulate(flotilla_sim::run(seed, managers));
+        let overrides = Overrides {
+            features: (seed == 8).then(|| Feature::ALL.into()),
+            ..Overrides::default()
+        };
+        let world = || simulate(flotilla_sim::run_with(seed, managers, overrides.clone()));
         let (first, second) = (world(), world());
         let differs = first
             .trace

@@ -4,20 +4,23 @@
 //! then.
 
 mod clocks;
+mod features;
 mod protection;
 mod steady;
 mod teams;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock;
 use flotilla_state::superseded;
-use futures_util::future::{LocalBoxFuture, OptionFuture, join, join_all, join4, join5};
+use futures_util::future::{LocalBoxFuture, OptionFuture, join, join_all, join3, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::SeededRng;
 
+pub use self::features::Feature;
+use self::features::Features;
 use self::protection::Protection;
 use self::steady::{LATENCY, Steady};
 use self::teams::Teams;
@@ -63,6 +66,15 @@ pub struct Report {
     pub effects: BTreeMap<Effect, u64>,
 }
 
+/// Replaces choices that a seed would make.
+#[derive(Debug, Clone, Default)]
+pub struct Overrides {
+    /// Adds teams to every seed.
+    pub has_teams: bool,
+    /// The features of every seed that has random clients.
+    pub features: Option<BTreeSet<Feature>>,
+}
+
 /// Returns the time at which every simulation starts.
 pub(super) fn start_time() -> Timestamp {
     Timestamp::from_second(1_900_000_000).expect("a time in range")
@@ -70,27 +82,37 @@ pub(super) fn start_time() -> Timestamp {
 
 /// Simulates one seed. Requires a single-threaded runtime with a paused clock.
 pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
-    Box::pin(run_seed(seed, managers, false))
+    run_with(seed, managers, Overrides::default())
 }
 
-/// Like [`run`], with teams even if the seed has none.
-pub fn run_with_teams(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
-    Box::pin(run_seed(seed, managers, true))
+/// Like [`run`], with some choices replaced.
+pub fn run_with(
+    seed: u64,
+    managers: usize,
+    overrides: Overrides,
+) -> LocalBoxFuture<'static, Report> {
+    Box::pin(run_seed(seed, managers, overrides))
 }
 
-async fn run_seed(seed: u64, managers: usize, forces_teams: bool) -> Report {
+async fn run_seed(seed: u64, managers: usize, overrides: Overrides) -> Report {
     let _clock = clock::simulate(start_time(), seed);
     let mut rng = SeededRng::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
     let has_overlay = seed % 8 == 5;
     let is_steady = seed % 8 == 7;
     let has_services = seed % 8 == 1 || is_steady;
     let has_protection = seed % 8 == 3;
-    let has_teams = forces_teams || (!is_steady && teams::is_drawn(seed));
+    let has_teams = overrides.has_teams || (!is_steady && teams::is_drawn(seed));
     let focus = Focus::of(seed, has_services);
     let engines = 1 + rng.below(3) + u64::from(is_steady || has_protection);
+    let engines = engines.max(1 + u64::from(has_overlay || focus.is_some()));
+    let mut features = overrides.features.unwrap_or_else(|| Feature::draw(seed));
+    features.retain(|_| !is_steady);
     let world = World::new(WorldConfig {
         seed,
-        engines: engines.max(1 + u64::from(has_overlay || focus.is_some())),
+        engines: features
+            .iter()
+            .map(|feature| feature.engines())
+            .fold(engines, u64::max),
         cpus: 2 + rng.below(3),
         managers,
     });
@@ -109,6 +131,7 @@ async fn run_seed(seed: u64, managers: usize, forces_teams: bool) -> Report {
         has_overlay: has_overlay || seed % 32 == 15,
         is_steady,
         has_protection,
+        features: Features::new(admin.clone(), seed, &features),
         teams: has_teams.then(|| Teams::new(admin, seed, has_services)),
         has_bad_network: seed % 5 == 3,
         clock_seed: (seed % 7 == 2).then_some(seed.rotate_left(17)),
@@ -185,6 +208,8 @@ struct SeedRun {
     is_steady: bool,
     /// One seed in eight has a [protected](protection) volume.
     has_protection: bool,
+    /// The worlds that are not steady have a random subset of the [features].
+    features: Features,
     /// A third of the worlds that are not steady have [teams].
     teams: Option<Teams>,
     /// In every fifth of the other worlds, the links between managers and hosts fail too.
@@ -207,6 +232,7 @@ impl SeedRun {
         if let Some(time) = self.keep_replaced {
             self.keep_replaced_for(time).await;
         }
+        self.features.deploy().await;
         let protection = self.protect(rng).await;
         let deployers = OptionFuture::from(self.teams.as_ref().map(Teams::run));
         if self.is_steady {
@@ -230,17 +256,19 @@ impl SeedRun {
                 self.network_faults(network),
                 keeper_faults,
                 jumps,
-                deployers,
+                join(deployers, self.features.exercise()),
             )
             .await;
         }
         heal(&self.world);
         let recovery = OptionFuture::from(protection.as_ref().map(Protection::settle));
-        let (is_served, recovery) = join(self.settle(), recovery).await;
+        let (is_served, recovery, ()) =
+            join3(self.settle(), recovery, self.features.settle()).await;
         if !is_served {
             return;
         }
         self.check().await;
+        self.features.check().await;
         if let Some(protection) = protection {
             for violation in recovery
                 .and_then(Result::err)
@@ -255,7 +283,13 @@ impl SeedRun {
         self.remove_services().await;
         self.try_all_names().await;
         tokio::time::sleep(CLEANUP_TIME).await;
+        self.features.check_removed().await;
         self.check().await;
+    }
+
+    /// Returns true if a client or a feature may have created services.
+    fn may_have_services(&self) -> bool {
+        self.has_services || self.features.has_services()
     }
 
     /// Runs random clients concurrently with all kinds of fault.
@@ -655,9 +689,10 @@ impl SeedRun {
 
     /// Records all current violations.
     async fn check(&self) {
-        let violations = match self.has_services {
-            true => self.violations_when_idle().await,
-            false => self.violations().await,
+        let violations = if self.may_have_services() {
+            self.violations_when_idle().await
+        } else {
+            self.violations().await
         };
         for violation in violations {
             self.world.steps.record_violation(violation);
@@ -689,7 +724,7 @@ impl SeedRun {
         if !self.world.has_full_membership() {
             violations.push("the manager membership did not converge".to_owned());
         }
-        if self.has_services {
+        if self.may_have_services() {
             violations.extend(service_violations(&self.client("last")).await);
         }
         if self.teams.is_some() {
@@ -701,7 +736,7 @@ impl SeedRun {
     /// Removes all services and waits for the cleanup.
     async fn remove_services(&self) {
         let client = self.client("last");
-        let Some(listed) = client.services().await.filter(|_| self.has_services) else {
+        let Some(listed) = client.services().await.filter(|_| self.may_have_services()) else {
             return;
         };
         for service in listed.services {
@@ -840,6 +875,17 @@ async fn until(timeout: Duration, holds: impl Fn() -> bool) -> bool {
         }
     };
     tokio::time::timeout(timeout, waiting).await.is_ok()
+}
+
+/// Waits until a check passes. Returns its last violation if it does not pass within `timeout`.
+async fn eventually(
+    timeout: Duration,
+    check: impl Fn() -> Result<(), String>,
+) -> Result<(), String> {
+    if until(timeout, || check().is_ok()).await {
+        return Ok(());
+    }
+    check()
 }
 
 fn expect(response: &Reply, status: u16) -> Result<(), String> {

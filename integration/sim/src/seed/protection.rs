@@ -13,6 +13,7 @@ use raft_store::sim::SeededRng;
 use serde_json::json;
 use tokio::time::sleep;
 
+use super::features::enable_services;
 use super::{CLEANUP_TIME, STARTUP_TIMEOUT, expect, millis, serving, until, until_complete};
 use crate::client::{Client, ContainerOptions};
 use crate::focus::one_of;
@@ -161,7 +162,7 @@ impl Protection {
     async fn start_database(&self) -> Result<(), String> {
         let client = &self.client;
         if self.kind == Kind::Service {
-            expect(&client.init_swarm(1).await, 200)?;
+            enable_services(client).await?;
             let mounts = json!([{"Type": "volume", "Source": VOLUME, "Target": "/v"}]);
             let container =
                 json!({"Image": "busybox", "Args": ["sleep", "100000"], "Mounts": mounts});
