@@ -9,7 +9,7 @@ mod pool;
 
 use std::cmp::Reverse;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -32,9 +32,17 @@ type Work = Box<dyn FnOnce(&Lab) -> Result<()> + Send>;
 pub struct Case {
     name: String,
     work: Work,
+    runs_alone: bool,
 }
 
 impl Case {
+    /// Runs no other case beside it. This is for a case whose own load needs all processors.
+    #[must_use]
+    pub fn alone(mut self) -> Self {
+        self.runs_alone = true;
+        self
+    }
+
     /// Prefixes its name with that of a group.
     #[must_use]
     pub fn within(mut self, group: &str) -> Self {
@@ -54,6 +62,7 @@ pub fn case(name: &str, work: impl FnOnce(&Lab) -> Result<()> + Send + 'static) 
     Case {
         name: name.to_owned(),
         work: Box::new(work),
+        runs_alone: false,
     }
 }
 
@@ -141,14 +150,15 @@ fn run(mut suites: Vec<Suite>) -> Result<ExitCode> {
 }
 
 /// Orders the cases by their kind of lab, so that few labs start. Suites of one kind are interleaved, because some keep
-/// the processors busy while others wait for timeouts.
+/// the processors busy while others wait for timeouts. A case that runs alone comes first, so that the others do not wait for it in the middle of a run.
 fn in_order(suites: Vec<Suite>) -> Vec<(Kind, Case)> {
     let kinds = Vec::from_iter(suites.iter().map(|suite| suite.kind.clone()));
     let mut all = Vec::new();
     for Suite { kind, cases } in suites {
         let (group, count) = (kinds.iter().position(|it| *it == kind), cases.len());
         for (index, case) in cases.into_iter().enumerate() {
-            all.push(((group, index * 1000 / count), kind.clone(), case));
+            let position = (!case.runs_alone, group, index * 1000 / count);
+            all.push((position, kind.clone(), case));
         }
     }
     all.sort_by_key(|(position, ..)| *position);
@@ -160,12 +170,17 @@ fn in_order(suites: Vec<Suite>) -> Vec<(Kind, Case)> {
 #[derive(Default)]
 struct Runner {
     pool: Pool,
+    /// Each running case holds this lock. One that runs alone holds it exclusively.
+    machine: RwLock<()>,
     /// The duration of each case.
     took: Mutex<Vec<(Duration, String)>>,
 }
 
 impl Runner {
-    fn run(&self, kind: &Kind, Case { name, work }: Case) -> Result<Completion, Failed> {
+    fn run(&self, kind: &Kind, case: Case) -> Result<Completion, Failed> {
+        let _exclusive = case.runs_alone.then(|| self.machine.write());
+        let _shared = (!case.runs_alone).then(|| self.machine.read());
+        let Case { name, work, .. } = case;
         let place = match self.pool.take(kind) {
             Ok(place) => place,
             Err(error) => return not_started(&error),

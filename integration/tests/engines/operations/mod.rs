@@ -70,7 +70,7 @@ pub(crate) fn suite() -> Suite {
             "a_second_cluster_gets_no_managed_host",
             second_cluster::refused,
         ),
-        case("a_burst_of_inspects_starves_nothing", load::inspects),
+        case("a_burst_of_inspects_starves_nothing", load::inspects).alone(),
         case("a_stale_switch_reaches_no_other_service", addresses::reused),
     ];
     let host = || HostSpec::default().flag("--live-restore=true");
