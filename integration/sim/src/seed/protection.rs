@@ -13,7 +13,7 @@ use raft_store::sim::SeededRng;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::features::enable_services;
+use super::features::{assign_addresses, enable_services};
 use super::{CLEANUP_TIME, STARTUP_TIMEOUT, expect, millis, serving, until, until_complete};
 use crate::client::{Client, ContainerOptions};
 use crate::focus::one_of;
@@ -59,9 +59,7 @@ impl Protection {
     pub(super) async fn deploy(client: Client, rng: &mut SeededRng) -> Result<Self, String> {
         let world = Arc::clone(&client.world);
         until_complete(&world).await?;
-        if !client.set_addresses().await {
-            return Err("the nodes got no addresses".to_owned());
-        }
+        assign_addresses(&client).await?;
         let keepers = Shared::start(&world, SeededRng::new(rng.next_u64()));
         // The writer continues until its lease ends.
         keepers.lock().max_loss = Some(MAX_LOSS + LEASE + MARGIN);

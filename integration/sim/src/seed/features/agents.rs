@@ -11,7 +11,7 @@ use raft_store::sim::SeededRng;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Phase, Workload, enable_services, set};
+use super::{Phase, Workload, assign_addresses, enable_services, set};
 use crate::agents::require;
 use crate::client::Client;
 use crate::faults::Effect;
@@ -37,7 +37,7 @@ impl Workload for Agents {
         Box::pin(async {
             let client = &self.0;
             enable_services(client).await?;
-            require(client.set_addresses().await, "the nodes got no addresses")?;
+            assign_addresses(client).await?;
             set(client, "node-ingress", "all").await?;
             // This also encrypts the overlay networks that other clients create from now on.
             set(client, "encryption", "on").await?;

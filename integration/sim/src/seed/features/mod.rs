@@ -29,6 +29,8 @@ use crate::focus::one_of;
 const SALT: u64 = 0xFEA7_0BE5_51D3_C92F;
 /// How long periodic work stays frequent after the faults.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
+/// The time within which a manager has synced with a node, without faults.
+const SYNC_TIME: Duration = Duration::from_secs(1);
 
 /// An optional feature. They are deployed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -264,6 +266,14 @@ async fn set(operator: &Client, name: &str, value: &str) -> Result<(), String> {
         operator.set(name, value).await,
         &format!("{name} cannot be set"),
     )
+}
+
+/// Gives the nodes their addresses while there are no faults. The managers then connect to each node again, and it takes no
+/// containers until they have synced.
+pub(super) async fn assign_addresses(operator: &Client) -> Result<(), String> {
+    require(operator.set_addresses().await, "the nodes got no addresses")?;
+    tokio::time::sleep(SYNC_TIME).await;
+    Ok(())
 }
 
 /// Enables services while there are no faults, unless they are enabled.
