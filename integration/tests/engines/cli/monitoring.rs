@@ -103,7 +103,8 @@ fn full_disk(_: &Lab) -> Result<()> {
     fill(small, 4600)?;
     webhook.expect("DiskFilling", &["[FIRING]"])?;
     contains(&flotilla(&cluster, "alerts")?, &format!("node/{name}"))?;
-    contains(&flotilla(&cluster, "node ls")?, " 95%")?;
+    // The alert begins at 85 %, so it may come from a measurement that was made while the file grew.
+    until_shows(|| flotilla(&cluster, "node ls"), " 95%")?;
     contains(
         &cluster.call("GET", "/metrics", b"")?.text(),
         r#"alert="DiskFilling""#,
