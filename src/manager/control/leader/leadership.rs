@@ -47,6 +47,15 @@ impl Core {
         }
     }
 
+    /// Returns once every earlier proposal has either taken effect or never will. A commit that has failed, for example on a
+    /// full disk, may otherwise take effect at any later time.
+    pub(crate) async fn settle_proposals(&self, term: &Term) -> Result<(), Error> {
+        // This command changes nothing, and the log applies it after all earlier ones.
+        let level = self.cluster().feature_level();
+        let unchanged = Command::RaiseFeatureLevel { level };
+        self.commit_in(term, unchanged).await.map(drop)
+    }
+
     /// Waits until the state shows all that was committed before. Fails if that takes too long.
     pub async fn catch_up(&self) -> Result<(), Error> {
         let deadline = clock::deadline(COMMIT_TIMEOUT);

@@ -13,7 +13,7 @@
 //! If a step fails, the move is aborted: the containers run again where they were, with the data that never left.
 //!
 //! **Invariant**: the new copy is used only once it was checked, and only if no container has run with the old one
-//! since.
+//! since. A copy is restarted only once it is certain that the move was not committed.
 
 pub(crate) mod collection;
 mod copy;
@@ -270,6 +270,10 @@ impl Rescheduler {
         id: RequestId,
     ) -> Result<(), JobError> {
         let known = |cluster: &Cluster| cluster.volume_move(id).cloned();
+        if known(&term.log.expected()).is_some_and(|one| one.is_copying()) {
+            // The commit of an earlier attempt may still take effect. The copy that this attempt would remove is then in use.
+            self.core.settle_proposals(term).await?;
+        }
         let Some(moving) = known(&term.log.expected()).filter(|one| one.is_open()) else {
             return Ok(());
         };
