@@ -93,6 +93,8 @@ struct ServiceContext<'a> {
     /// True if `slots` leaves out steady slots, some of which are outdated.
     is_partial: bool,
     eligibility: Eligibility,
+    /// How long this manager has been the leader. Zero outside a reconciliation pass.
+    term_age: Duration,
 }
 
 /// The steps planned in one reconciliation pass.
@@ -169,6 +171,10 @@ pub(super) fn service(
             ..ServiceContext::with_spec(view, service, Arc::clone(&backlog.spec), &seen)
         }),
         None => ServiceContext::of(view, service, &seen),
+    });
+    let context = context.map(|context| ServiceContext {
+        term_age: (progress.term_age)(),
+        ..context
     });
     let actions = actions(view, progress, id, context.as_ref(), &seen);
     if let Some(context) = &context {
@@ -318,6 +324,7 @@ impl<'a> ServiceContext<'a> {
             service,
             slots: by_slot(seen),
             is_partial: false,
+            term_age: Duration::ZERO,
             eligibility: Eligibility::new(&spec.task.placement),
             spec,
         }

@@ -100,10 +100,13 @@ fn is_clear(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut
         let may_run = seen.observation.is_up() || (is_unknown && is_unsettled);
         !seen.is_live() && (may_run || seen.may_linger())
     });
+    let timeout = grace + STOP_TIMEOUT;
+    // Nobody stops a container while there is no leader, and a new one's clock may be ahead.
+    let earliest = after(context.view.now, timeout.saturating_sub(context.term_age));
     let mut is_clear = true;
     for seen in leaving {
         let since = seen.task.desired_since.max(seen.task.state_since);
-        is_clear &= next.is_due(context.view, after(since, grace + STOP_TIMEOUT));
+        is_clear &= next.is_due(context.view, after(since, timeout).max(earliest));
     }
     is_clear
 }
