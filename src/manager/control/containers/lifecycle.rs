@@ -23,15 +23,30 @@ use crate::leader::in_progress::Mark;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 use crate::leader::term::Busy;
 
-/// Returns true if the container's create was abandoned, and it joins a single-node network of the cluster. It would
-/// run there without a reservation, so the network could be removed or bound to another node while its node is
-/// unreachable.
-fn is_late_network_member(view: &View<'_>, container: &Container, request: RequestId) -> bool {
-    let tombstone = view.cluster.tombstone(request);
-    let mut networks = container.networks.iter();
-    view.cluster.placement(request).is_none()
-        && tombstone.is_some_and(|tombstone| is_late_create(container, tombstone))
-        && networks.any(|id| view.cluster.network(*id).is_some_and(|it| !it.is_overlay()))
+/// Returns true if the container's create was abandoned, and it must not be kept. Once started, it would stay as an
+/// unmanaged container.
+fn is_harmful_late_create(view: &View<'_>, container: &Container, request: RequestId) -> bool {
+    let cluster = view.cluster;
+    let Some(tombstone) = cluster.tombstone(request) else {
+        return false;
+    };
+    // It would run in the network without a reservation, so the network could be removed or bound to another node while
+    // its node is unreachable.
+    let joins_local_network = || {
+        let mut networks = container
+            .networks
+            .iter()
+            .filter_map(|id| cluster.network(*id));
+        networks.any(|network| !network.is_overlay())
+    };
+    // The engine would refuse the name to the container that the cluster creates in its place.
+    let is_name_reserved = || {
+        let holder = cluster.placement_named(&tombstone.name);
+        holder.is_some_and(|holder| holder.node == tombstone.node)
+    };
+    cluster.placement(request).is_none()
+        && is_late_create(container, tombstone)
+        && (joins_local_network() || is_name_reserved())
 }
 
 /// A start that is in progress. Until this is dropped, the container's networks are not removed.
@@ -159,7 +174,7 @@ impl Containers {
             }
             if self
                 .core
-                .view(|view| is_late_network_member(view, container, request))
+                .view(|view| is_harmful_late_create(view, container, request))
             {
                 return Err(Error::Conflict(format!(
                     "container {} is being removed because its create failed: create it again",
