@@ -144,6 +144,8 @@ pub struct Networks {
     core: Arc<Core>,
     cleanup: Arc<Cleanup>,
     locks: Locks,
+    /// The names of the networks that clients are creating.
+    new_names: KeyedLock<String>,
     /// Problems found by the latest overlay health checks.
     warnings: Mutex<Vec<String>>,
 }
@@ -154,8 +156,15 @@ impl Networks {
             core: Arc::clone(core),
             cleanup: Arc::clone(cleanup),
             locks: Locks::default(),
+            new_names: KeyedLock::default(),
             warnings: Mutex::default(),
         })
+    }
+
+    /// Waits until no other client is creating a network with this name. A create that is forwarded to an engine has no
+    /// record, so the state cannot refuse a second one.
+    pub async fn lock_name(&self, name: &str) -> KeyGuard<String> {
+        self.new_names.lock(name.to_owned()).await
     }
 
     /// Creates a network: its record, and the network on its node if one is given. A repeated request finds the one that it has

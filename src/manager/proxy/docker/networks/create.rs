@@ -22,10 +22,11 @@ const SWARM_SCOPE_WARNING: &str =
 /// Records a network. Its first container binds it to a node, unless it is created as `node/name`.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     // Only a record has an owner.
-    let alone = pass_through_host(proxy).filter(|_| exchange.peer.caller.team.is_none());
-    let body = match &alone {
-        Some(_) => exchange.read_body().await?,
-        None => exchange.read_json().await?,
+    let may_forward = exchange.peer.caller.team.is_none() && pass_through_host(proxy).is_some();
+    let body = if may_forward {
+        exchange.read_body().await?
+    } else {
+        exchange.read_json().await?
     };
     // Needed even with one engine: a network with internal labels would be mistaken for a cluster network.
     for (label, _) in Create::read(&body).iter().flat_map(|create| &create.labels) {
@@ -44,7 +45,12 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             .is_ok_and(|create| manager.view(|view| driver::is_overlay(view, &create, &body)));
     let may_be_handed_over = manager.cluster().teams().next().is_some()
         && Create::read(&body).is_ok_and(|create| !create.is_config);
-    if let Some(host) = alone.filter(|_| !is_overlay && !may_be_handed_over) {
+    let _name_lock = match Create::read(&body) {
+        Ok(create) => Some(manager.networks.lock_name(without_node(&create.name)).await),
+        Err(_) => None,
+    };
+    let is_forwarded = may_forward && !is_overlay && !may_be_handed_over;
+    if let Some(host) = pass_through_host(proxy).filter(|_| is_forwarded) {
         let exchange = exchange.with_body(body);
         let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
         let reply = forward(&host, &target, exchange).await?;
@@ -74,4 +80,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .map_err(|error| error_for(proxy, caller, error))?;
     let created = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
     Ok(reply::json(StatusCode::CREATED, created))
+}
+
+/// Returns the name in `node/name`.
+fn without_node(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(_, name)| name)
 }
