@@ -280,10 +280,7 @@ impl Protector {
         }
         let promotion = self.describe(term, candidate)?;
         if because == MoveReason::Lost {
-            // The node may have renewed its lease, and written on, before the seal arrived.
-            self.check_all(term, candidate, |view, statuses, volume| {
-                failover::why_not_if_lost(view, statuses, volume).map_or(Ok(()), Err)
-            })?;
+            self.check_all(term, candidate, failover::check_still_automatic)?;
         }
         self.switch(term, candidate, seal, because, caller).await?;
         let Promotion {

@@ -71,6 +71,9 @@ pub enum PromotionObstacle {
     /// The copy of this volume lacks more writes than its options allow.
     #[error("the copy of volume {0} is older than max-loss")]
     TooOld(String),
+    /// The options of this volume leave the decision to an operator.
+    #[error("volume {0} no longer fails over automatically")]
+    NotAutomatic(String),
     /// This volume of the same group is not due.
     #[error("it fails over with volume {0}, which waits")]
     GroupWaits(String),
@@ -127,6 +130,19 @@ pub fn why_not_if_lost(
             .then(|| PromotionObstacle::TooOld(volume.spec.name.clone())),
         Err(why) => Some(why),
     }
+}
+
+/// Fails if an automatic promotion that has waited for its fence must not be completed. The operator may have changed the
+/// options since, and the node may have renewed its lease and written on before the seal arrived.
+pub fn check_still_automatic(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Result<(), PromotionObstacle> {
+    if volume.options().max_loss.is_none() {
+        return Err(PromotionObstacle::NotAutomatic(volume.spec.name.clone()));
+    }
+    why_not_if_lost(view, statuses, volume).map_or(Ok(()), Err)
 }
 
 /// Returns the period whose writes the copy lacks. Only a node that obeys the lease stops writing when it falls silent.

@@ -14,6 +14,7 @@ use flotilla_state::monitoring::MonitoringStep;
 use flotilla_state::{Command, MoveReason, Reservation};
 use jiff::Timestamp;
 
+use super::failover::PromotionObstacle;
 use super::*;
 use crate::scheduler::{NodeLossPlan, Scheduler};
 use crate::view::testing::{World, node, reservation};
@@ -214,6 +215,28 @@ fn a_directory_is_recorded_before_its_first_copy() {
         steps,
         [Some(ProtectionStep::Identify { pairing, identity }), None]
     );
+}
+
+#[test]
+fn a_failover_that_has_begun_obeys_the_current_options() {
+    let rows = [
+        ("auto", Ok(())),
+        (
+            "auto,max-loss=5s",
+            Err(PromotionObstacle::TooOld("data".to_owned())),
+        ),
+        (
+            "wait",
+            Err(PromotionObstacle::NotAutomatic("data".to_owned())),
+        ),
+    ];
+    for (policy, expected) in rows {
+        let world = world(policy);
+        let statuses = report(&world, |_| {});
+        let checked =
+            world.view(|view| failover::check_still_automatic(view, &statuses, volume(&world)));
+        assert_eq!(checked, expected, "{policy}");
+    }
 }
 
 #[test]
