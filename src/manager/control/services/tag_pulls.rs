@@ -158,7 +158,7 @@ impl Services {
             if let Err(reason) = &pulled {
                 tracing::info!(
                     service = service.name,
-                    %reason,
+                    reason = reason.to_string(),
                     "pull failed; using the cluster's copy of the image"
                 );
             }

@@ -75,7 +75,8 @@ impl Periodic for Delivery<'_> {
         *alerter.delivery_problem.lock() = sent.as_ref().err().map(ToString::to_string);
         self.failures = if sent.is_ok() { 0 } else { self.failures + 1 };
         if let (Err(why), 1) = (&sent, self.failures) {
-            tracing::warn!(%why, "failed to reach the alert webhook; retrying");
+            let why = why.to_string();
+            tracing::warn!(why, "failed to reach the alert webhook; retrying");
         }
         self.has_more = sent?;
         Ok(())
