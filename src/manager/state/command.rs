@@ -891,7 +891,7 @@ pub enum MoveReason {
     /// The node is lost.
     #[default]
     Lost,
-    /// The node is up, as in a drain or a rebalance.
+    /// The node is up, as in a drain or a rebalance, or it is fenced for a promotion.
     Planned,
 }
 

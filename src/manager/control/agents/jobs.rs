@@ -1,5 +1,8 @@
 //! Gives jobs to keepers, and waits for their results.
 //!
+//! `plan_keepers` adds each job to its keeper's configuration, [`super::sync`] sends that to the node, and the keeper's
+//! `jobs.rs` runs the job. The result returns in the keeper's status.
+//!
 //! **Invariant**: a job is in its keeper's configuration for as long as its handle exists. A new leader cancels it.
 
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Creates a client's container that binds paths, or whose Compose project may.
 //!
+//! What the manager lacks, it requests from the client with a challenge, which has status 428. So a create usually runs three
+//! times: it requests a description of the files, then their content, and then creates the container.
+//!
 //! **Invariant**: nothing is reserved until the client has supplied everything, so a challenged create can be repeated.
 
 use std::collections::BTreeSet;
@@ -188,7 +191,8 @@ impl Containers {
             .await;
         }
         let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
-        self.add_versions(&mut plan, facts, report, likely).await?;
+        self.attach_or_request_uploads(&mut plan, facts, report, likely)
+            .await?;
         if let Some(project) = facts.project {
             // Each node would have its own copy of a writable file.
             let is_file = |bind: &&Bind| {
@@ -230,7 +234,7 @@ impl Containers {
     }
 
     /// Completes the mounts with their uploads, or asks the client for those that are missing.
-    async fn add_versions(
+    async fn attach_or_request_uploads(
         &self,
         plan: &mut Plan,
         facts: &Facts<'_>,

@@ -327,6 +327,7 @@ impl Protector {
                 ..Departures::default()
             };
             let id = Some(RequestId::from_bytes(clock::random_bytes()));
+            // The containers leave as in a planned move even after a loss, because their node is fenced.
             let proposal =
                 self.rescheduler
                     .moves(cluster, MoveReason::Planned, &departures, &specs, id);

@@ -68,6 +68,8 @@ fn without_container(view: &View<'_>, placement: &Placement) -> Action {
     }
 }
 
+/// Returns true if a container must not be created yet. A promoted copy of its volume is awaited by the create itself, in
+/// `Volumes::until_installed`.
 fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
     moves::waits_for_predecessor(view, placement)
         || volume_moves::open_volume_move_of(view.cluster, placement).is_some()
