@@ -36,6 +36,8 @@ use crate::throttle::Throttle;
 
 /// How long a client's read waits for its turn before it is rejected.
 const READ_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request whose connection has timed out waits to learn whether the node is down.
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long after a node was added requests still wait for its initial sync.
 const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -578,10 +580,21 @@ impl Host {
             result = request() => result,
             lost = self.lost() => return Err(lost),
         };
-        if matches!(result, Err(Error::Unreachable { .. })) {
+        if let Err(Error::Unreachable { source, .. }) = &result {
             self.probe_now.notify_one();
+            if source.kind() == std::io::ErrorKind::TimedOut {
+                self.until_not_suspect().await;
+            }
         }
         result
+    }
+
+    /// Waits briefly for the probes to decide whether the node is down. A new connection can time out just before that, and
+    /// callers treat a node that is down differently: an inspect shows what was last known, and a forced removal is deferred.
+    async fn until_not_suspect(&self) {
+        let mut health = self.health.subscribe();
+        let decided = health.wait_for(|health| health.liveness != Liveness::Suspect);
+        let _ = tokio::time::timeout(SUSPECT_TIMEOUT, decided).await;
     }
 
     /// Announces a change to a container, so that its events are coalesced into one refresh.
