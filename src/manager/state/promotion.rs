@@ -39,9 +39,14 @@ pub(super) fn promote(
                 .cloned()
                 .collect()
         };
-        users(cluster).iter().for_each(|it| {
-            tasks::evict(cluster, it, "the standby copy of its volume was promoted")
-        });
+        // Tasks do not move: they end here, and their services replace them.
+        for placement in users(cluster) {
+            tasks::evict(
+                cluster,
+                &placement,
+                "the standby copy of its volume was promoted",
+            );
+        }
         let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
         moves::replace_all(cluster, MoveReason::Planned, moves, false)?;
         for request in replaced {

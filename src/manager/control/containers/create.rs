@@ -336,7 +336,7 @@ impl Containers {
         };
         let mut call = self
             .core
-            .view(|view| engine_create::call(view, input, &prepared))?;
+            .view(|view| engine_create::request(view, input, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
         let stop_timeout = call.body.as_deref().and_then(stop_timeout_of_create);
         self.volumes
@@ -351,7 +351,11 @@ impl Containers {
             .as_mut()
             .filter(|_| has_client_files(input.wanted))
         {
-            *body = self.files.prepare(host, input.wanted, body).await?.into();
+            *body = self
+                .files
+                .copy_to_node(host, input.wanted, body)
+                .await?
+                .into();
         }
         if let Some(body) = call
             .body

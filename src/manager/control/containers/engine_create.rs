@@ -46,7 +46,7 @@ pub(crate) struct Prepared<'a> {
 }
 
 /// Returns the request to the engine.
-pub(crate) fn call(
+pub(crate) fn request(
     view: &View<'_>,
     input: &CreateInput<'_>,
     prepared: &Prepared<'_>,

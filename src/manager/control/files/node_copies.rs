@@ -33,8 +33,8 @@ enum Refresh {
 }
 
 impl Files {
-    /// Prepares the files of a new container, and returns its create body with their paths on the node.
-    pub(crate) fn prepare<'a>(
+    /// Copies the files of a new container to its node, and returns its create body with their paths there.
+    pub(crate) fn copy_to_node<'a>(
         &'a self,
         host: &'a Arc<Host>,
         wanted: &Create<'_>,

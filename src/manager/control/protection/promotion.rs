@@ -8,7 +8,8 @@
 //! | the standby's keeper installs the copies, and the reconciler creates the containers there | repeated |
 //!
 //! Nothing here calls a keeper. The [agents](crate::agents) send each committed seal to the standby with its next
-//! configuration, and collect its reports.
+//! configuration, and collect its reports. That configuration is planned in `planner/agents/keeper.rs`, and the standby
+//! applies the seal in `src/node/keeper/decisions/grants.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,7 @@ impl Protector {
             return self.describe(&term, &candidate);
         }
         let promotion = self
-            .fence_and_switch(&term, &candidate, MoveReason::Planned, caller)
+            .fence_and_promote(&term, &candidate, MoveReason::Planned, caller)
             .await?;
         for name in &candidate.group.volumes {
             self.volumes.until_installed(name).await?;
@@ -126,6 +127,7 @@ impl Protector {
         }))
     }
 
+    /// Promotes the copy of a volume whose node is lost, without an operator.
     pub(super) async fn fail_over(&self, term: &Term, name: &str) -> Result<(), Error> {
         let candidate = self.candidate(term, name).await?;
         let volumes = &candidate.group.volumes;
@@ -143,7 +145,7 @@ impl Protector {
                 .ok_or_else(why)
         })?;
         let caller = self.core.as_caller();
-        self.fence_and_switch(term, &candidate, MoveReason::Lost, &caller)
+        self.fence_and_promote(term, &candidate, MoveReason::Lost, &caller)
             .await
             .map(drop)
     }
@@ -236,8 +238,9 @@ impl Protector {
         })
     }
 
-    /// With `Lost`, gives up if the node returns. After a failure, the leader's loop removes the seals.
-    async fn fence_and_switch(
+    /// Seals the copies, waits until the volumes' node is fenced, and commits the promotion. With `Lost`, gives up if the node
+    /// returns. After a failure, the next [round](super::rounds) removes the seals.
+    async fn fence_and_promote(
         &self,
         term: &Term,
         candidate: &Candidate,
@@ -282,7 +285,8 @@ impl Protector {
         if because == MoveReason::Lost {
             self.check_all(term, candidate, failover::check_still_automatic)?;
         }
-        self.switch(term, candidate, seal, because, caller).await?;
+        self.commit_promotion(term, candidate, seal, because, caller)
+            .await?;
         let Promotion {
             from,
             to,
@@ -299,7 +303,8 @@ impl Protector {
         Ok(promotion)
     }
 
-    async fn switch(
+    /// Moves the volumes and their containers to the standby in one commit, which is refused unless the seal still holds.
+    async fn commit_promotion(
         &self,
         term: &Term,
         candidate: &Candidate,
