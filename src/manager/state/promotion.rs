@@ -39,7 +39,7 @@ pub(super) fn promote(
                 .cloned()
                 .collect()
         };
-        // Tasks do not move: they end here, and their services replace them.
+        // Tasks do not move: they end here, and their services apply the restart policy.
         for placement in users(cluster) {
             tasks::evict(
                 cluster,
@@ -48,6 +48,7 @@ pub(super) fn promote(
             );
         }
         let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
+        // The containers leave as in a planned move even after a loss, because their node is fenced.
         moves::replace_all(cluster, MoveReason::Planned, moves, false)?;
         for request in replaced {
             if let Some(tombstone) = cluster.tombstone(request).cloned() {
@@ -92,6 +93,7 @@ fn relocate(cluster: &mut Cluster, name: &str, seal: u64) -> Option<(NodeId, Nod
         standby.node,
         DeferredJob::RemoveVolume { name: name.clone() },
     ));
+    // This records the copy as `installing`, which makes the leader's `Work::Install` due.
     cluster.put_volume(protection::relocated(
         &volume,
         standby.node,

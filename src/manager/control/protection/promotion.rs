@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::admin_api::{PromoteOptions, Promotion};
-use flotilla_model::{Caller, Hold, NodeId, RequestId, Volume};
+use flotilla_model::{Caller, Hold, NodeId, Volume};
 use flotilla_planner::protection::failover::{self, PromotionObstacle};
 use flotilla_planner::protection::{Statuses, whereabouts};
-use flotilla_planner::scheduler::{Departures, NodeLossPlan, StandbyGroup};
+use flotilla_planner::scheduler::{NodeLossPlan, StandbyGroup};
 use flotilla_planner::view::View;
 use flotilla_protocol::lease::{LEASE, MARGIN};
 use flotilla_runtime::clock;
@@ -327,28 +327,21 @@ impl Protector {
                 .containers
                 .iter()
                 .any(|it| term.containers.busy.contains(&it.request));
-            let departures = Departures {
-                leaving: vec![group.containers],
-                ..Departures::default()
-            };
-            let id = Some(RequestId::from_bytes(clock::random_bytes()));
-            // The containers leave as in a planned move even after a loss, because their node is fenced.
-            let proposal =
-                self.rescheduler
-                    .moves(cluster, MoveReason::Planned, &departures, &specs, id);
-            let mut proposal = proposal
-                .filter(|_| group.volumes == *volumes && !is_busy)
-                .ok_or_else(changed)?;
-            let Command::Move { moves, .. } = proposal.command else {
+            if is_busy || group.volumes != *volumes {
                 return Err(changed());
-            };
-            proposal.caller = caller.clone();
-            proposal.command = Command::PromoteVolumes {
+            }
+            let moves = self
+                .rescheduler
+                .group_moves(cluster, &group.containers, &specs);
+            let promote = |moves| Command::PromoteVolumes {
                 volumes: group.volumes,
                 seal,
                 because,
                 moves,
             };
+            let proposal = moves
+                .ok_or_else(changed)?
+                .into_proposal(caller.clone(), promote);
             Ok((proposal, ()))
         };
         term.log.decide(decide).await.map(drop)

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::create::Body;
-use flotilla_model::{BlobId, NodeId, Placement, RequestId};
+use flotilla_model::{BlobId, Caller, NodeId, Placement, RequestId};
 use flotilla_planner::scheduler::{
     Departure, Departures, NodeLossPlan, WithVolumes, substitute_held_ports,
 };
@@ -42,6 +42,29 @@ const COMMIT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The number of create specs that are read at once. On a busy manager, each round waits behind all other tasks.
 pub(super) const MAX_CONCURRENT_READS: usize = 64;
+
+/// The moves of containers, with the create specs of their replacements.
+#[derive(Debug, Default)]
+pub(crate) struct Moves {
+    pub(crate) moves: Vec<Move>,
+    blobs: Vec<Blob>,
+}
+
+impl Moves {
+    /// Returns the proposal of the command that carries these moves.
+    pub(crate) fn into_proposal(
+        self,
+        caller: Caller,
+        command: impl FnOnce(Vec<Move>) -> Command,
+    ) -> Proposal {
+        Proposal {
+            request: RequestId::from_bytes(clock::random_bytes()),
+            caller,
+            command: command(self.moves),
+            blobs: self.blobs,
+        }
+    }
+}
 
 impl Rescheduler {
     /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
@@ -94,7 +117,7 @@ impl Rescheduler {
                 let all = scheduler.departures(view, &plan);
                 all.map(|all| all.ready(view, node, because, &before, is_busy))
             })?;
-            let proposal = self.moves(cluster, because, &departures, &create_specs, None);
+            let proposal = self.moves(cluster, because, &departures, &create_specs);
             let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
             departures.waits_for_capacity |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
             let is_back = because == MoveReason::Lost && self.nodes.reaches(node);
@@ -124,48 +147,52 @@ impl Rescheduler {
         Ok(departures)
     }
 
-    /// Returns the command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
+    /// Returns the command that moves these containers. `None` if there is nothing to move.
     pub(crate) fn moves(
         &self,
         cluster: &Arc<Cluster>,
         because: MoveReason,
         departures: &Departures,
         create_specs: &BTreeMap<RequestId, CreateSpec>,
-        volumes: Option<RequestId>,
     ) -> Option<Proposal> {
-        let mut blobs = Vec::new();
-        let mut moves = Vec::new();
+        let mut all = Moves::default();
         let mut next = Cluster::clone(cluster);
         let can_be_cancelled = because == MoveReason::Lost && cluster.feature_level() >= SAFE_MOVES;
-        for group in &departures.leaving {
-            let mut group_blobs = Vec::new();
-            let members = group.iter();
-            let members =
-                members.map(|one| self.one_move(cluster, one, create_specs, &mut group_blobs));
-            let id = group.first().map(|first| first.request);
-            let group = id.filter(|_| can_be_cancelled);
-            let members = members.map(|one| one.map(|one| Move { group, ..one }));
-            match members.collect::<Option<Vec<_>>>() {
-                Some(members)
-                    if volumes.is_some() || self.is_accepted(&mut next, because, &members) =>
-                {
-                    moves.extend(members);
-                    blobs.extend(group_blobs);
-                }
-                None if volumes.is_some() => return None,
-                Some(_) | None => {}
+        for members in &departures.leaving {
+            let Some(mut group) = self.group_moves(cluster, members, create_specs) else {
+                continue;
+            };
+            if can_be_cancelled {
+                let id = members.first().map(|first| first.request);
+                group.moves.iter_mut().for_each(|one| one.group = id);
+            }
+            if self.is_accepted(&mut next, because, &group.moves) {
+                all.moves.extend(group.moves);
+                all.blobs.extend(group.blobs);
             }
         }
-        (!moves.is_empty() || volumes.is_some()).then(|| Proposal {
-            request: RequestId::from_bytes(clock::random_bytes()),
-            caller: self.core.as_caller(),
-            command: Command::Move {
+        (!all.moves.is_empty()).then(|| {
+            all.into_proposal(self.core.as_caller(), |moves| Command::Move {
                 because,
                 moves,
-                volumes,
-            },
-            blobs,
+                volumes: None,
+            })
         })
+    }
+
+    /// Returns the moves of containers that leave together. `None` if one of them has to stay.
+    pub(crate) fn group_moves(
+        &self,
+        cluster: &Arc<Cluster>,
+        members: &[Departure],
+        create_specs: &BTreeMap<RequestId, CreateSpec>,
+    ) -> Option<Moves> {
+        let mut group = Moves::default();
+        for member in members {
+            let one = self.one_move(cluster, member, create_specs, &mut group.blobs)?;
+            group.moves.push(one);
+        }
+        Some(group)
     }
 
     /// Returns true if the state accepts the move of a group. One that it refuses must not keep the others on their node.

@@ -84,7 +84,7 @@ impl Rescheduler {
                     });
                     scheduler.gather(view, &plans, &separated)
                 });
-                let proposal = self.moves(cluster, MoveReason::Planned, &departures, &specs, None);
+                let proposal = self.moves(cluster, MoveReason::Planned, &departures, &specs);
                 Ok::<_, Error>((proposal.ok_or(Error::NothingToCommit)?, departures))
             });
             let (_, departures) = decided.await?;

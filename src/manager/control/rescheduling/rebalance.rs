@@ -96,7 +96,6 @@ impl Rescheduler {
                 MoveReason::Planned,
                 &departures,
                 &known.create_specs,
-                None,
             );
             response = Some(planned);
             let nothing = || Error::Conflict("nothing moves".to_owned());

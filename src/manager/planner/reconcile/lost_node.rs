@@ -1,4 +1,5 @@
-//! Decides whether containers have to move off a node that is down.
+//! Decides whether containers have to move off a node that is down. Those whose volume has a standby copy move
+//! with its promotion instead; see [`failover`](crate::protection::failover).
 
 use std::time::Duration;
 

@@ -90,7 +90,7 @@ pub enum Job {
     Deferred(DeferredJob),
     /// Checks whether a placed container that its node does not list is gone.
     ConfirmContainer(ContainerId),
-    /// Recreates a container whose node was lost.
+    /// Creates a container from its stored create spec: that of a task, or the replacement of one that has moved.
     Recreate(RequestId),
     /// Binds a replacement whose create was interrupted, or discards it if it has the wrong image.
     CheckReplacement(ContainerId),

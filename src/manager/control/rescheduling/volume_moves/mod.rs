@@ -537,27 +537,21 @@ impl Rescheduler {
         departure: VolumeDeparture,
         create_specs: &BTreeMap<RequestId, CreateSpec>,
     ) -> Result<crate::leader::log::Proposal, Error> {
-        let departures = Departures {
-            leaving: vec![departure.containers],
-            ..Departures::default()
-        };
-        let moved = self.moves(
-            cluster,
-            MoveReason::Planned,
-            &departures,
-            create_specs,
-            Some(id),
-        );
+        let group = self.group_moves(cluster, &departure.containers, create_specs);
         let unknown = || Error::Conflict("a container has just left its node".to_owned());
-        let proposal = moved.ok_or_else(unknown)?;
+        let group = group.ok_or_else(unknown)?;
         // A container without a reservation would be lost.
-        if let Command::Move { moves, .. } = &proposal.command
-            && moves.iter().any(|one| one.reservation.is_none())
-        {
+        if group.moves.iter().any(|one| one.reservation.is_none()) {
             let why = "the create spec of one of the containers is missing";
             return Err(Error::Conflict(why.to_owned()));
         }
-        Ok(proposal)
+        Ok(
+            group.into_proposal(self.core.as_caller(), |moves| Command::Move {
+                because: MoveReason::Planned,
+                moves,
+                volumes: Some(id),
+            }),
+        )
     }
 
     /// Starts the containers of a move that was aborted. Fails only if their engine does not respond.

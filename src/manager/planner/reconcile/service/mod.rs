@@ -3,10 +3,12 @@
 //! | stage | file |
 //! | --- | --- |
 //! | Detect finished tasks | `termination.rs` |
+//! | Pause or roll back a failed update | `update.rs` |
 //! | Assign virtual IPs | `addresses.rs` |
 //! | Trigger scheduled jobs | `runs.rs` |
 //! | Add and remove slots | `slots.rs` |
 //! | Apply the restart policy | `restarts.rs` |
+//! | Cancel failed moves of displaced tasks | `respread.rs` |
 //! | Replace the tasks of lost nodes | `failover.rs` |
 //! | Replace running tasks | `update.rs`, `trial.rs` |
 //! | Start waiting tasks | `starts.rs`, `exclusive.rs` |
