@@ -28,15 +28,46 @@ const KEEPER_FAULTS: [Fault; 5] = [
     Fault::DamagedCopy,
 ];
 
+/// What writes to the volume.
+#[derive(Clone, Copy)]
+enum Writer {
+    /// The task of a service. With 0, it is restarted without a limit.
+    Task {
+        max_attempts: u64,
+    },
+    Container,
+}
+
 /// Simulates one seed, and returns the violations.
 pub fn failover_under_faults(seed: u64) -> LocalBoxFuture<'static, Vec<String>> {
     Box::pin(in_small_world(seed, run))
 }
 
+/// Stalls the installation of a promoted copy for several minutes, and returns the violations. The service may restart its task
+/// only twice, so it stays down if the wait for the data counts as a failure.
+pub fn slow_installation() -> LocalBoxFuture<'static, Vec<String>> {
+    Box::pin(in_small_world(0, async |client, rng| {
+        let keepers = Shared::start(&client.world, SeededRng::new(rng.next_u64()));
+        deploy(client, Writer::Task { max_attempts: 2 }).await?;
+        sleep(SETTLE_TIME / 4).await;
+        keepers.lock().are_installations_stalled = true;
+        client.world.hosts[only_writer(client)?].power_off();
+        sleep(SETTLE_TIME * 3).await;
+        require(
+            keepers.lock().history.promotions == 0,
+            "the installation was not stalled",
+        )?;
+        keepers.lock().are_installations_stalled = false;
+        sleep(SETTLE_TIME / 4).await;
+        writes_steadily(&keepers, "after the installation").await
+    }))
+}
+
 async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     let world = &client.world;
     let keepers = Shared::start(world, SeededRng::new(rng.next_u64()));
-    deploy(client, rng).await?;
+    let writer = one_of(rng, &[Writer::Task { max_attempts: 0 }, Writer::Container]);
+    deploy(client, writer).await?;
     sleep(SETTLE_TIME / 4).await;
 
     // Neither the loss of the manager nor that of the standby stops the writer.
@@ -86,21 +117,21 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     writes_steadily(&keepers, "after the faults").await
 }
 
-async fn deploy(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
+async fn deploy(client: &Client, writer: Writer) -> Result<(), String> {
     client.init_swarm(1).await;
     require(client.enable_overlay().await, "the nodes got no addresses")?;
     let labels = json!({"com.flotilla.replica": "1s", "com.flotilla.failover": "auto", "com.flotilla.backup.verify": "10s"});
     let mounts = json!([{"Type": "volume", "Source": VOLUME, "Target": "/v"}]);
     let (command, policy) = (["sleep", "100000"], json!({"Name": "always"}));
-    let task = json!({"ContainerSpec": {"Image": "busybox", "Args": command, "Mounts": mounts}});
+    let spec = json!({"Image": "busybox", "Args": command, "Mounts": mounts});
     let container = json!({"Image": "busybox", "Cmd": command, "HostConfig": {"Mounts": mounts, "RestartPolicy": policy}});
     let mut requests = vec![("/volumes/create", json!({"Name": VOLUME, "Labels": labels}))];
-    requests.extend(match rng.below(2) {
-        0 => vec![(
+    requests.extend(match writer {
+        Writer::Task { max_attempts } => vec![(
             "/services/create",
-            json!({"Name": "db", "TaskTemplate": task}),
+            json!({"Name": "db", "TaskTemplate": {"ContainerSpec": spec, "RestartPolicy": {"MaxAttempts": max_attempts}}}),
         )],
-        _ => vec![
+        Writer::Container => vec![
             ("/containers/create?name=db", container),
             ("/containers/db/start", Value::Null),
         ],

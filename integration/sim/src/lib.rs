@@ -43,7 +43,7 @@ mod user;
 mod world;
 
 pub use agents::agents_under_faults;
-pub use failover::failover_under_faults;
+pub use failover::{failover_under_faults, slow_installation};
 pub use faults::Effect;
 pub use fuzz::FuzzTarget;
 pub use host::{Fault, Rates};

@@ -293,3 +293,9 @@ fn a_volume_never_has_two_writers() {
         );
     }
 }
+
+#[test]
+fn a_task_waits_for_a_slow_installation() {
+    let violations = simulate(flotilla_sim::slow_installation());
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}

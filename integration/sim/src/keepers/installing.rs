@@ -26,7 +26,7 @@ pub(super) fn step(
             .then_some(true)
             .ok_or_else(|| "the copy is gone".to_owned());
     };
-    if node.host.is_hung() || copy.generation.is_unapplied {
+    if others.are_installations_stalled || node.host.is_hung() || copy.generation.is_unapplied {
         return Ok(false);
     }
     node.host.engine.add_volume(VOLUME);

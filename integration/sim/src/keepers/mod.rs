@@ -84,6 +84,8 @@ pub(crate) struct Keepers {
     pub(crate) isolated: BTreeSet<String>,
     /// The writers have nothing to write.
     pub(crate) is_quiet: bool,
+    /// Installations make no progress.
+    pub(crate) are_installations_stalled: bool,
     /// The longest time whose writes a promotion may lose.
     pub(crate) max_loss: Option<Duration>,
     pub(crate) history: History,
@@ -107,6 +109,7 @@ impl Shared {
             fault_rate: 0,
             isolated: BTreeSet::new(),
             is_quiet: false,
+            are_installations_stalled: false,
             max_loss: None,
             history: History::default(),
             violations: BTreeSet::new(),

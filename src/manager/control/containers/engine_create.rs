@@ -24,6 +24,7 @@ use flotilla_planner::requests::containers::retry::Failure;
 use flotilla_planner::scheduler::{self, Choice, CreateInput, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, networks, overlay, precedence};
 use flotilla_protocol::Subnet;
+use flotilla_state::Refusal;
 use http::StatusCode;
 
 use crate::Error;
@@ -298,6 +299,7 @@ pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<Failure> {
             | Error::NetworkNotGone { .. },
         ) => Failure::Node,
         Err(Error::Commit(_) | Error::Late(_)) => Failure::Store,
+        Err(Error::Refused(Refusal::VolumeInstalling { .. })) => Failure::VolumeNotReady,
         // This includes a node that became unresponsive while it created a network with a subnet: the subnet might cut
         // off the next node too.
         Ok(_) | Err(_) => Failure::Permanent,

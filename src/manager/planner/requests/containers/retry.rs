@@ -18,6 +18,8 @@ pub enum Failure {
     Node,
     /// The store is unavailable.
     Store,
+    /// The data of a volume is still being put in place.
+    VolumeNotReady,
     /// Neither a retry nor another node would help.
     Permanent,
 }
@@ -48,7 +50,10 @@ impl Failure {
 
     /// Returns true if the failure ends a task. Otherwise the same task is retried.
     pub fn ends_task(self) -> bool {
-        !matches!(self, Self::NameTaken | Self::Transient | Self::Store)
+        !matches!(
+            self,
+            Self::NameTaken | Self::Transient | Self::Store | Self::VolumeNotReady
+        )
     }
 }
 
@@ -66,6 +71,7 @@ mod tests {
             (Failure::NoAddresses, [OtherNode; 3], true),
             (Failure::Node, [OtherNode, OtherNode, GiveUp], true),
             (Failure::Store, [GiveUp; 3], false),
+            (Failure::VolumeNotReady, [GiveUp; 3], false),
             (Failure::Permanent, [GiveUp; 3], true),
         ] {
             let actual = attempts.map(|(tried, may_own)| failure.next_step(tried, may_own));
