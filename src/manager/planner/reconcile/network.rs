@@ -6,7 +6,7 @@ use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use flotilla_model::inventory::{ClusterNetwork, Container, Node, RunState};
 use flotilla_model::{NetworkId, NodeId};
-use flotilla_state::deferred;
+use flotilla_state::{DeferredJob, deferred};
 use serde_json::value::RawValue;
 
 use super::{Action, Job};
@@ -166,5 +166,9 @@ pub fn is_orphaned(
     let nothing_is_due = deferred::deferred_removals_on(view.cluster, node)
         .next()
         .is_none();
-    is_listed && was_ready && nothing_is_due && !is_needed && !is_joined
+    // The inventory no longer shows a container in a network that it is to leave. If it is stopped, the engine would remove the
+    // network and keep the container's reference to it.
+    let is_being_left = deferred::deferred_on(view.cluster, node)
+        .any(|job| matches!(job, DeferredJob::Disconnect { network, .. } if *network == own.id));
+    is_listed && was_ready && nothing_is_due && !is_being_left && !is_needed && !is_joined
 }

@@ -665,6 +665,20 @@ fn unused_networks_are_orphaned() {
     check(&world, 3, true);
     world.has(1, "web", &[2]);
     check(&world, 2, false);
+    // The engine still has the container in a network until the deferred disconnect is done.
+    let (request, left) = (request(1), network(2));
+    world.apply(Command::LeaveNetworkLater {
+        request,
+        network: left,
+    });
+    world.lists(1, "web", "exited", &[]);
+    check(&world, 2, false);
+    let job = DeferredJob::Disconnect {
+        request,
+        network: left,
+    };
+    world.apply(Command::JobDone { node: node(1), job });
+    check(&world, 2, true);
     // A stopped container may still refer to a deleted network.
     world.lists(1, "web", "exited", &[3]);
     check(&world, 3, true);
