@@ -551,22 +551,32 @@ impl ServiceCheck<'_> {
 
     /// Reports slots that exceed the task history limit.
     fn too_many_kept(&self, history: usize) -> Vec<String> {
-        let attempts = self.service.spec.task.restart.max_attempts;
-        let attempts = usize::try_from(attempts).unwrap_or(usize::MAX);
-        let limit = match attempts {
-            // The last task is retained because it determines whether the slot restarts.
-            0 => history.max(1),
-            some => history.max(some.saturating_add(1)),
+        let limit = |tasks: &[&Task]| {
+            // A slot that a paused update has not reached needs the attempts that its own policy counts.
+            let unreached = tasks
+                .last()
+                .filter(|last| self.service.update == "paused" && !last.is_current);
+            let own = unreached.and_then(|last| last.restart.as_ref());
+            let own = own.map_or(0, |policy| policy.max_attempts);
+            let attempts = own.max(self.service.spec.task.restart.max_attempts);
+            // The last task is always retained, because it determines whether the slot restarts.
+            history.max(
+                usize::try_from(attempts)
+                    .unwrap_or(usize::MAX)
+                    .saturating_add(1),
+            )
         };
         let is_kept = |task: &&&Task| task.has_ended() && task.desired != TaskState::Remove;
         let count = |tasks: &[&Task]| {
             let kept = tasks.iter().filter(is_kept);
             kept.filter(|task| task.idle > STUCK_AFTER).count()
         };
-        let slots = self.slots.iter().map(|(slot, tasks)| (slot, count(tasks)));
-        let over = slots.filter(|(_, count)| *count > limit);
-        over.map(|(slot, count)| {
-            let name = self.name();
+        let over = self
+            .slots
+            .iter()
+            .filter(|(_, tasks)| count(tasks) > limit(tasks));
+        over.map(|(slot, tasks)| {
+            let (name, count, limit) = (self.name(), count(tasks), limit(tasks));
             format!("{name}.{slot} keeps {count} ended tasks instead of {limit}")
         })
         .collect()

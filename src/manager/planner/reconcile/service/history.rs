@@ -18,13 +18,21 @@ pub(super) fn prune(context: &ServiceContext<'_>, next: &mut Plan) {
     let Some(limit) = swarm.map_or(Some(5), |swarm| swarm.task_history()) else {
         return;
     };
-    let attempts = context.spec.task.restart.max_attempts;
-    let attempts = usize::try_from(attempts).unwrap_or(usize::MAX);
-    let limit = match attempts {
-        0 => limit,
-        some => limit.max(some.saturating_add(1)),
-    };
+    let previous = context.service.fallback().and_then(|previous| {
+        let attempts = previous.read().ok()?.task.restart.max_attempts;
+        Some((previous.version, attempts))
+    });
     for tasks in context.slots.values() {
+        // A slot that a paused update has not reached counts its attempts by the previous restart policy.
+        let last_version = tasks.last().map(|seen| seen.task.spec_version);
+        let attempts = match previous {
+            Some((version, attempts)) if last_version == Some(version) => attempts,
+            _ => context.spec.task.restart.max_attempts,
+        };
+        let limit = match usize::try_from(attempts).unwrap_or(usize::MAX) {
+            0 => limit,
+            some => limit.max(some.saturating_add(1)),
+        };
         let is_kept = |seen: &&ObservedTask<'_>| {
             seen.task.has_ended() && seen.task.desired < TaskState::Remove
         };
