@@ -112,6 +112,7 @@ impl Protection {
         )
         .await;
         self.keepers.lock().fault_rate = 0;
+        self.storage_faults(rng).await;
     }
 
     /// Checks that the volume gets a good copy again, and then turns that off. Polling its keepers is most of the cost of
@@ -198,6 +199,22 @@ impl Protection {
             sleep(millis(rng, longest)).await;
             self.keepers.lock().heal();
         }
+    }
+
+    /// Damages the copy and unmounts the volume. Each of these faults takes effect only on one host, and only while its
+    /// keeper works, so few of those that [`Self::keeper_faults`] draws do.
+    async fn storage_faults(&self, rng: &mut SeededRng) {
+        let [primary, standby] = self.hosts();
+        for (host, fault) in [
+            (standby, Fault::DamagedCopy),
+            (primary, Fault::UnmountedVolume),
+        ] {
+            if let Some(host) = host {
+                self.keepers.lock().inject(host, fault);
+            }
+        }
+        sleep(Duration::from_secs(5) + millis(rng, 15_000)).await;
+        self.keepers.lock().heal();
     }
 
     /// Takes hosts away for long enough that the volume may fail over.
