@@ -202,6 +202,7 @@ fn reservation(number: u64) -> Reservation {
         networks: Vec::new(),
         volumes: vec![format!("data-{number}")],
         new_volumes: Vec::new(),
+        ingress: None,
         replaces: None,
         create_spec_id: None,
         if_lost: Default::default(),

@@ -2,7 +2,8 @@
 //!
 //! Source: Compose 5.5 `pkg/api/labels.go` and `pkg/compose/pre_start.go`.
 
-use crate::extensions::labels::COMPOSE_PROJECT;
+use crate::containers::create::Create;
+use crate::extensions::labels::{COMPOSE_ONE_OFF, COMPOSE_PROJECT};
 use crate::json::view::View;
 
 /// The name of the engine that runs a container, which `docker compose ps` prints. Added to responses, never stored.
@@ -14,6 +15,13 @@ const HOOK: &str = "com.docker.compose.hook";
 /// a replica.
 pub fn is_hook(has_label: impl Fn(&str) -> bool) -> bool {
     has_label(HOOK)
+}
+
+/// Returns true for a container of `docker compose run` or of a hook. It has its service's labels, but serves no clients.
+pub fn is_one_off(wanted: &Create<'_>) -> bool {
+    let one_off = wanted.label(COMPOSE_ONE_OFF);
+    one_off.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        || is_hook(|name| wanted.label(name).is_some())
 }
 
 /// Returns true if responses show [`ENGINE`] on this container.

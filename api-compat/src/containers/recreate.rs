@@ -190,7 +190,7 @@ pub fn without_networks(
 }
 
 /// Sets a top-level member, matching its name case-insensitively.
-fn put(edit: &mut Edit<'_>, field: &str, json: &str) {
+pub(crate) fn put(edit: &mut Edit<'_>, field: &str, json: &str) {
     let root = edit.root();
     match root.member_folded(field) {
         Some(member) => edit.replace(member.value, json),

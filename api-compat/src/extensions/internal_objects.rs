@@ -24,9 +24,10 @@ pub const DISK_CHECK: &str = "disk-check";
 const CLAIM_PREFIX: &str = "flotilla-claim-";
 
 /// The labels that change how a managed container is routed to, restarted or resolved. An empty value means unset.
-const RESERVED: [&str; 8] = [
+const RESERVED: [&str; 9] = [
     labels::FILES,
     labels::INGRESS,
+    labels::INGRESS_SPEC,
     labels::NAMES,
     labels::RESTART,
     labels::SERVICE_ID,

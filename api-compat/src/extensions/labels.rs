@@ -34,6 +34,8 @@ pub const RESTART: &str = "com.flotilla.restart";
 pub const REQUESTED: &str = "com.flotilla.requested";
 /// The ingress ports that a task serves, see [`crate::extensions::ingress`]. Hidden from clients.
 pub const INGRESS: &str = "com.flotilla.ingress";
+/// The ingress configuration of a container that is not a task, as JSON, for a cluster that adopts it. Hidden from clients.
+pub const INGRESS_SPEC: &str = "com.flotilla.ingress.spec";
 /// The container paths that expose the manager's socket, as a JSON array. Hidden from clients.
 pub const SOCKETS: &str = "com.flotilla.sockets";
 /// The requested binds of the Docker socket that a scoped one replaces, see [`super::scoped_socket`]. Hidden from
@@ -88,6 +90,8 @@ pub const SCHEDULE: &str = "com.flotilla.schedule";
 pub const HTTP: &str = "com.flotilla.http";
 /// The hosts and paths routed to a service, such as `example.org/api`.
 pub const ROUTE: &str = "com.flotilla.route";
+/// The port in a container that its routes lead to.
+pub const PORT: &str = "com.flotilla.port";
 /// The source of a service's certificates: `secret:NAME`, `acme` or `acme:URL`.
 pub const TLS: &str = "com.flotilla.tls";
 /// The version of the PROXY protocol that the tasks of a service expect: `v1` or `v2`.
@@ -199,6 +203,7 @@ pub fn is_hidden(name: &str) -> bool {
         RESTART,
         REQUESTED,
         INGRESS,
+        INGRESS_SPEC,
         SOCKETS,
         SOCKET_BINDS,
         FILES,
@@ -208,7 +213,7 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 8] = [
+const CONTAINER_LABELS: [&str; 17] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
@@ -217,6 +222,15 @@ const CONTAINER_LABELS: [&str; 8] = [
     MIN_AVAILABLE,
     EXCLUSIVE,
     SOCKET,
+    HTTP,
+    ROUTE,
+    PORT,
+    TLS,
+    BACKEND_PROTOCOL,
+    TRUSTED_PROXIES,
+    PROXY_PROTOCOL,
+    LISTEN,
+    DRAIN,
 ];
 /// The labels that users may set on services, in addition to generic resources.
 const SERVICE_LABELS: [&str; 14] = [
@@ -353,6 +367,9 @@ pub(crate) fn is_user_label(label: &str) -> bool {
 
 /// Returns the kind of object on which a label has an effect, in the plural.
 fn belongs_on(label: &str) -> Option<&'static str> {
+    if CONTAINER_LABELS.contains(&label) && SERVICE_LABELS.contains(&label) {
+        return Some("containers and services");
+    }
     if CONTAINER_LABELS.contains(&label) {
         return Some("containers");
     }

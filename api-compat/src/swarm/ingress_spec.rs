@@ -1,23 +1,24 @@
-//! Parses the labels that configure ingress for a service's published ports.
+//! Parses the labels that configure ingress for the published ports of a service or container.
 //!
 //! **Invariant**: a label that would have no effect is rejected.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use crate::extensions::labels::{
-    BACKEND_PROTOCOL, HTTP, LISTEN, PROXY_PROTOCOL, ROUTE, TLS, TRUSTED_PROXIES,
+    BACKEND_PROTOCOL, DRAIN, HTTP, LISTEN, PROXY_PROTOCOL, ROUTE, TLS, TRUSTED_PROXIES,
 };
 use crate::extensions::values;
 use crate::protocol::error::ApiError;
 
 /// The ingress labels.
-pub(super) const LABELS: [&str; 7] = [
+pub(crate) const LABELS: [&str; 7] = [
     HTTP,
     ROUTE,
     TLS,
@@ -26,6 +27,8 @@ pub(super) const LABELS: [&str; 7] = [
     PROXY_PROTOCOL,
     LISTEN,
 ];
+/// How long connections may drain without a label.
+pub const DEFAULT_DRAIN: Duration = Duration::from_secs(10);
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// The ingress configuration of a service.
@@ -90,10 +93,8 @@ pub enum BackendProtocol {
 }
 
 impl IngressSpec {
-    pub(super) fn read(
-        labels: &BTreeMap<String, String>,
-        ports: &[PortConfig],
-    ) -> Result<Self, ApiError> {
+    /// Parses the labels of a service or container that has these ports.
+    pub fn read(labels: &BTreeMap<String, String>, ports: &[PortConfig]) -> Result<Self, ApiError> {
         let routes = label(
             labels,
             ROUTE,
@@ -234,7 +235,13 @@ impl ServiceSpec {
     }
 }
 
-fn label<T>(
+/// Returns how long connections may drain before a container stops.
+pub fn drain(labels: &BTreeMap<String, String>) -> Result<Duration, ApiError> {
+    let given = label(labels, DRAIN, "a duration such as 30s", values::duration)?;
+    Ok(given.unwrap_or(DEFAULT_DRAIN))
+}
+
+pub(crate) fn label<T>(
     labels: &BTreeMap<String, String>,
     name: &str,
     form: &str,

@@ -35,12 +35,13 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use api_compat::swarm::ingress_spec::IngressSpec;
 use flotilla_balancer::bind;
 use flotilla_balancer::protocol::PortId;
 use flotilla_control::{Created, Manager};
 use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
-use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, Service};
+use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, Service, ServicePort};
 use flotilla_planner::routing::{self, port_id};
 use flotilla_planner::view::services::nodes_needing_port;
 use flotilla_runtime::clock;
@@ -153,6 +154,8 @@ impl IngressServer {
                 let now = self.manager.cluster();
                 let mut ports = self.changed_ports();
                 ports.extend(changed_services(&seen, &now));
+                let routed = changes::routed_ports(&now, &seen).into_iter();
+                ports.extend(routed.map(|(protocol, number)| IngressPort { protocol, number }));
                 let nodes = changes::updated_nodes(&now, &seen);
                 if !nodes.is_empty() {
                     self.update_relays();
@@ -235,8 +238,12 @@ impl IngressServer {
         Box::pin(async move {
             let mut warnings = Vec::new();
             let on_all = |claim: &&PortClaim| {
-                claim.port.address.is_none() && claim.origin != PortOrigin::Exposed
+                claim.port.address.is_none()
+                    && !matches!(claim.origin, PortOrigin::Exposed | PortOrigin::Backend)
             };
+            if let Some(ingress) = &created.ingress {
+                warnings.extend(self.ingress_warnings(&ingress.spec(), &ingress.ports).await);
+            }
             for claim in created.ports.iter().filter(on_all) {
                 let (node, port) = (&created.node, IngressPort::from(&claim.port));
                 if let Some(taken) = self.check_conflict(node, claim) {
@@ -260,28 +267,35 @@ impl IngressServer {
     /// Returns warnings about a service's ports that conflict or cannot be opened on this manager.
     pub fn service_warnings<'a>(&'a self, service: &'a Service) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
-            let listen = service.spec.entry().listen;
-            let mut warnings =
-                Vec::from_iter(warnings::certificate_warning(&self.manager, service).await);
+            let mut warnings = self
+                .ingress_warnings(&service.spec.entry(), &service.spec.ports)
+                .await;
             if let Ok(spec) = service.spec.read() {
                 warnings.extend(closed_by_networks(&self.manager.cluster(), &spec));
             }
-            for port in service.spec.ports.iter().filter(|port| port.is_ingress) {
-                let port = IngressPort {
-                    protocol: port.protocol,
-                    number: port.published,
-                };
-                let others = lock(&self.port_table).backends(port);
-                let other = others.first().filter(|other| !other.is_task);
-                let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
-                if let Some(other) = other {
-                    warnings.push(service_conflict(port, &other));
-                } else if let Err(why) = self.check_can_open(port, listen).await {
-                    warnings.push(service_port_closed(port, &why));
-                }
-            }
             warnings
         })
+    }
+
+    /// Returns warnings about the certificate and the ingress ports of a service or container.
+    async fn ingress_warnings(&self, spec: &IngressSpec, ports: &[ServicePort]) -> Vec<String> {
+        let mut warnings =
+            Vec::from_iter(warnings::certificate_warning(&self.manager, spec, ports).await);
+        for port in ports.iter().filter(|port| port.is_ingress) {
+            let port = IngressPort {
+                protocol: port.protocol,
+                number: port.published,
+            };
+            let others = lock(&self.port_table).backends(port);
+            let other = others.first().filter(|other| !other.is_routed);
+            let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
+            if let Some(other) = other {
+                warnings.push(service_conflict(port, &other));
+            } else if let Err(why) = self.check_can_open(port, spec.listen).await {
+                warnings.push(service_port_closed(port, &why));
+            }
+        }
+        warnings
     }
 
     /// Fails with the reason if this manager cannot listen on the port of a container on `node`. If the node is this
@@ -337,7 +351,8 @@ impl IngressServer {
         let ids = self.fleet.inventory.take_published();
         let publication = |id| {
             let container = self.fleet.inventory.get(&id)?;
-            let is_served = self.settings.scope == Scope::All || container.is_task();
+            let is_served =
+                self.settings.scope == Scope::All || container.is_task() || container.is_routed;
             Publication::of(&container).filter(|_| is_served)
         };
         let changes = ids.into_iter().map(|id| (id, publication(id)));

@@ -81,7 +81,7 @@ impl LocalIngress for Listeners {
             for claim in ports {
                 let (protocol, number) = (claim.port.protocol, claim.port.number);
                 // A service keeps its port: the container was refused, or the engine refuses it.
-                if cluster.service_at(protocol, number).is_none()
+                if !cluster.is_ingress_port(protocol, number)
                     && let Some(port) = port_id(protocol, number)
                 {
                     self.balancer.close(port).await;

@@ -38,7 +38,7 @@ impl IngressServer {
                 flotilla_planner::agents::ingress::wanted_nodes(view).get(&node) == Some(&true)
             })
         };
-        cluster.service_at(port.protocol, port.number).is_some()
+        cluster.is_ingress_port(port.protocol, port.number)
             && self.local_agent().is_some_and(is_selected)
     }
 
@@ -58,8 +58,7 @@ impl IngressServer {
                 let is_of_service = self
                     .manager
                     .cluster()
-                    .service_at(port.protocol, port.number)
-                    .is_some()
+                    .is_ingress_port(port.protocol, port.number)
                     && !lock(&self.port_table).is_owned_by_containers(port);
                 let Some(Ok(socket)) = is_of_service
                     .then(|| self.listeners.balancer.socket(id))

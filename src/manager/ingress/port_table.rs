@@ -48,6 +48,8 @@ pub(crate) enum Group {
     Named(Arc<str>),
     /// A single container, by name. During a move both instances serve.
     Alone(Arc<str>),
+    /// The containers with ingress labels. Their placements decide which of them share a port.
+    Routed,
 }
 
 /// A container's published ports, and the attributes that decide their ownership.
@@ -61,8 +63,8 @@ pub(crate) struct Publication {
     pub(crate) since: i64,
     /// False while its health check has not passed. True without a health check.
     pub(crate) is_healthy: bool,
-    /// True if it is a task. Its service decides whether it gets connections.
-    pub(crate) is_task: bool,
+    /// True for a task or a container with ingress labels. The state decides whether it gets connections.
+    pub(crate) is_routed: bool,
     /// The cluster's ports that it publishes, each with the number on its node.
     pub(crate) ports: BTreeMap<IngressPort, u16>,
 }
@@ -80,12 +82,13 @@ impl Publication {
         (!ports.is_empty()).then(|| Self {
             node: container.host.id,
             group: match group {
+                _ if container.is_routed => Group::Routed,
                 Some(name) => Group::Named(name.into()),
                 None => Group::Alone(container.name().into()),
             },
             since: container.since.started.unwrap_or(container.created_nanos),
             is_healthy: container.is_healthy(),
-            is_task: container.is_task(),
+            is_routed: container.is_task() || container.is_routed,
             ports,
         })
     }
@@ -117,8 +120,8 @@ pub(crate) struct Backend {
     pub(crate) port: u16,
     /// See [`Publication::is_healthy`].
     pub(crate) is_healthy: bool,
-    /// See [`Publication::is_task`].
-    pub(crate) is_task: bool,
+    /// See [`Publication::is_routed`].
+    pub(crate) is_routed: bool,
 }
 
 /// All published ports.
@@ -209,13 +212,13 @@ impl PortTable {
         self.members(port, Some(&Group::Named(group.into())))
     }
 
-    /// Returns true if standalone containers own the port.
+    /// Returns true if containers without ingress labels own the port.
     pub(crate) fn is_owned_by_containers(&self, port: IngressPort) -> bool {
         let is_service =
             |owner: &Group| matches!(owner, Group::Named(name) if is_service_group(name));
         self.ports
             .get(&port)
-            .is_some_and(|port| !is_service(&port.owner))
+            .is_some_and(|port| port.owner != Group::Routed && !is_service(&port.owner))
     }
 
     /// Returns the backends of a port in `group`, which defaults to the owner.
@@ -230,7 +233,7 @@ impl PortTable {
                 node: publication.node,
                 port: *publication.ports.get(&port)?,
                 is_healthy: publication.is_healthy,
-                is_task: publication.is_task,
+                is_routed: publication.is_routed,
             })
         });
         members.collect()
@@ -304,7 +307,7 @@ mod tests {
             },
             since: since.parse().expect("a time"),
             is_healthy: true,
-            is_task: false,
+            is_routed: false,
             ports: ports
                 .split_whitespace()
                 .map(|number| number.parse().expect("a port"))

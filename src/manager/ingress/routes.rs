@@ -50,14 +50,19 @@ impl IngressServer {
                         now,
                     ))
                 }
-                false => routing::service_port(&cluster, id, |service| {
-                    let tasks =
-                        table.backends_in(port, &labels::service_group(&service.id.to_string()));
-                    tasks
-                        .iter()
-                        .filter_map(|it| self.fleet.inventory.get(&it.container))
-                        .collect()
-                }),
+                false => routing::ingress_port(
+                    &cluster,
+                    id,
+                    |service| {
+                        let tasks = table
+                            .backends_in(port, &labels::service_group(&service.id.to_string()));
+                        tasks
+                            .iter()
+                            .filter_map(|it| self.fleet.inventory.get(&it.container))
+                            .collect()
+                    },
+                    |container| self.fleet.inventory.get(&container),
+                ),
             };
             (marks, wanted)
         };
@@ -102,7 +107,7 @@ impl IngressServer {
             let cluster = self.manager.cluster();
             self.listeners
                 .balancer
-                .sweep(|id| id.parse().is_ok_and(|id| cluster.service(id).is_some()));
+                .sweep(|id| id.parse().is_ok_and(|id| cluster.has_service_or_group(id)));
             self.update_relays();
             // One interval late, so that the nodes know a new key before it is used.
             let due = std::mem::replace(&mut seed, self.manager.core.relay_seed());
@@ -168,7 +173,7 @@ mod tests {
             node: NodeId::from_bytes([number; 16]),
             port: 80,
             is_healthy,
-            is_task: false,
+            is_routed: false,
         });
         let backends: Vec<_> = backends.collect();
         let replacement = |old| (old == id(1)).then_some(id(3));
@@ -185,7 +190,7 @@ mod tests {
             node: NodeId::from_bytes([number; 16]),
             port: 80,
             is_healthy: true,
-            is_task: false,
+            is_routed: false,
         });
         let is_leaving = |node| node == backends[0].node;
         let fallbacks = |backends| {

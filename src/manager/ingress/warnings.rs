@@ -4,12 +4,12 @@
 
 use api_compat::extensions::labels::TLS;
 use api_compat::swarm::file_spec::Kind;
-use api_compat::swarm::ingress_spec::Tls;
+use api_compat::swarm::ingress_spec::{IngressSpec, Tls};
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_balancer::check_certificate;
 use flotilla_control::Manager;
 use flotilla_model::inventory::Container;
-use flotilla_model::{NodeName, PortClaim, Protocol, Service};
+use flotilla_model::{NodeName, PortClaim, Protocol, ServicePort};
 use flotilla_planner::view::is_isolated;
 use flotilla_state::Cluster;
 
@@ -68,10 +68,17 @@ pub(super) fn closed_by_networks(cluster: &Cluster, spec: &ServiceSpec) -> Optio
     })
 }
 
-/// Returns a warning if a service enables HTTPS but will have no certificate.
-pub(super) async fn certificate_warning(manager: &Manager, service: &Service) -> Option<String> {
-    let Tls::Secret(name) = service.spec.entry().tls? else {
-        let is_closed = service.spec.ingress(Protocol::Tcp, 80).is_none();
+/// Returns a warning if a service or container enables HTTPS but will have no certificate.
+pub(super) async fn certificate_warning(
+    manager: &Manager,
+    spec: &IngressSpec,
+    ports: &[ServicePort],
+) -> Option<String> {
+    let Tls::Secret(name) = spec.tls.clone()? else {
+        let is_http = |port: &ServicePort| {
+            port.is_ingress && (port.protocol, port.published) == (Protocol::Tcp, 80)
+        };
+        let is_closed = !ports.iter().any(is_http);
         return is_closed.then(|| {
             format!("{TLS}: the CA validates each host on port 80: publish that port too")
         });

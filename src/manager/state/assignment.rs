@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use api_compat::swarm::file_spec::Kind;
 use flotilla_model::{
     Grant, Name, Network, NodeId, Placement, Service, ServiceFile, TeamName, Volume, VolumeSpec,
 };
@@ -36,6 +37,15 @@ impl Cluster {
             next.check_used_objects(team, &changed)?;
         }
         for object in &changed {
+            if let Object::Container(request) = object
+                && let Some(group) = self
+                    .placement(*request)
+                    .and_then(|before| before.ingress_group())
+                && let Some(other) = next.member_of_group(group)
+            {
+                let why = format!("it shares its ingress ports with container {}", other.name);
+                return Err(next.not_assignable(object, why));
+            }
             if let Some(port) = port_owners::shared_port(&next, object) {
                 let why =
                     format!("it shares port {port} with a container or service of another owner");
@@ -121,7 +131,7 @@ impl Cluster {
         };
         let containers = self
             .placements_of(name)
-            .map(|it| (Object::Container(it.request), used_by_container(it)));
+            .map(|it| (Object::Container(it.request), used_by_container(self, it)));
         let services = self
             .services_of(name)
             .map(|it| (Object::Service(it.id), used_by_service(self, it)));
@@ -164,10 +174,16 @@ fn bound_to_owner(placement: &Placement) -> Option<&'static str> {
     }
 }
 
-fn used_by_container(placement: &Placement) -> Vec<Object> {
+fn used_by_container(cluster: &Cluster, placement: &Placement) -> Vec<Object> {
+    let certificate = placement
+        .ingress
+        .as_ref()
+        .and_then(|ingress| ingress.certificate_secret());
+    let certificate = certificate.and_then(|name| cluster.file_named(Kind::Secret, &name));
     let volumes = placement.volumes.iter().cloned().map(Object::Volume);
     volumes
         .chain(placement.networks.iter().copied().map(Object::Network))
+        .chain(certificate.map(|secret| Object::File(secret.id)))
         .collect()
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::{
-    Availability, FileId, Network, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, Tag,
-    Task, VolumeMove,
+    Availability, FileId, Network, NetworkId, NodeId, Owner, Placement, Protocol, RequestId,
+    ServiceId, Tag, Task, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::ordset::DiffItem as SetDiffItem;
 
-use crate::{Cluster, Replaced, key, service_addresses};
+use crate::{Cluster, Replaced, key, routed_containers, service_addresses};
 
 /// Returns true if certificates were signed or revoked between these two states.
 pub fn certificates_differ(cluster: &Cluster, other: &Cluster) -> bool {
@@ -90,6 +90,19 @@ pub fn placements<'a>(
     before: &'a Cluster,
 ) -> impl Iterator<Item = &'a Arc<Placement>> {
     before.placements.diff(&cluster.placements).map(latest)
+}
+
+/// Returns the ingress ports of the routed containers that differ from `before`.
+pub fn routed_ports(cluster: &Cluster, before: &Cluster) -> BTreeSet<(Protocol, u16)> {
+    let mut routed = cluster
+        .routed_containers()
+        .chain(before.routed_containers());
+    if routed.next().is_none() {
+        return BTreeSet::new();
+    }
+    placements(cluster, before)
+        .flat_map(|placement| routed_containers::ports(placement))
+        .collect()
 }
 
 /// Returns the records of replaced containers that differ from `before`. Linear in the number of changes.

@@ -6,10 +6,10 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::files::Origin;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
-    Availability, BlobId, ClientAccess, ClientName, ClusterId, ContainerId, Digest, EngineFacts,
-    FileId, ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
-    RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, TeamName, User, VolumeMove,
-    VolumeSpec,
+    AdoptedIngress, Availability, BlobId, ClientAccess, ClientName, ClusterId, ContainerId,
+    ContainerIngress, Digest, EngineFacts, FileId, ManagerId, NetworkId, NodeId, NodeName,
+    OnNodeLoss, Overlay, Owner, Policy, PortClaim, RequestId, RescheduleInfo, Resources, Sealed,
+    Serial, ServiceId, TeamName, User, VolumeMove, VolumeSpec,
 };
 use flotilla_protocol::agent::{self, Keys};
 use jiff::Timestamp;
@@ -20,10 +20,10 @@ use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
 use crate::{
-    ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
-    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION, RestartStep, SAFE_MOVES,
-    SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES,
-    TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
+    ACCESS, AGENTS, AuditMark, Authority, DEPLOYS, DeferredJob, DesiredService, KEY_ROTATION,
+    MONITORING, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION, RestartStep,
+    SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES,
+    TLS_FILES, TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -728,6 +728,8 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::Reserve(new) if new.ingress.is_some() => DEPLOYS,
+            Self::SetCreateSpec(new) if new.adopted_ingress.is_some() => DEPLOYS,
             Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
             Self::StepTeam { step } if step.needs_owners() => OWNERS,
             Self::SetPolicy(policy) if policy.refuses_unlisted_users => OWNERS,
@@ -838,6 +840,9 @@ pub struct Reservation {
     pub generic: Counts,
     /// The ports that the container publishes, all with numbers.
     pub ports: Vec<PortClaim>,
+    /// The ports that the ingress opens for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<Box<ContainerIngress>>,
     /// The cluster's networks that the container joins.
     pub networks: Vec<NetworkId>,
     /// The named volumes that the container mounts. Those that live on one node are bound to this one.
@@ -882,6 +887,9 @@ pub struct NewCreateSpec {
     /// [`OWNERS`](crate::OWNERS).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted_ports: Vec<PortClaim>,
+    /// The ingress configuration in an adopted container's label.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_ingress: Option<Box<AdoptedIngress>>,
 }
 
 /// The reason why containers leave their node.

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use crate::Cluster;
 
 /// How long a task may take to open its port after its last state change.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Returns true if a node is about to be shut down. Connections then prefer the replicas on other nodes.

@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 11;
+pub const FEATURE_LEVEL: u32 = 12;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -56,6 +56,8 @@ pub const TASK_PORTS: u32 = 10;
 pub const TIME_CHANGES: u32 = 10;
 /// The feature level that adds the owners of ports, changes of owners, users and the builders of teams.
 pub const OWNERS: u32 = 11;
+/// The feature level that adds ingress labels on containers.
+pub const DEPLOYS: u32 = 12;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

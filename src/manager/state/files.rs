@@ -107,7 +107,8 @@ pub(super) fn add_new_file(
     team: Option<TeamName>,
 ) -> Result<Change, Refusal> {
     let id = new.id;
-    if cluster.swarm.is_none() {
+    // The certificates of routed containers are secrets too. Clients cannot create any without swarm mode.
+    if cluster.swarm.is_none() && cluster.routed_containers().next().is_none() {
         return Err(Refusal::NoSwarm);
     }
     if cluster.files.contains_key(&id) {
@@ -181,9 +182,18 @@ pub(super) fn remove_file(cluster: &mut Cluster, id: FileId) -> Result<Change, R
     Ok(Change::File(id))
 }
 
-/// Removes all secrets and configs.
+/// Removes all secrets and configs, except the certificates that routed containers may use.
 pub(super) fn remove_files(cluster: &mut Cluster) {
-    for id in cluster.files.keys().copied().collect::<Vec<_>>() {
+    let has_routed = cluster.routed_containers().next().is_some();
+    let is_certificate = |file: &ServiceFile| {
+        let mut users = cluster.containers_with_certificate(&file.name);
+        file.kind == Kind::Secret && (file.name.starts_with("acme-") || users.next().is_some())
+    };
+    let unused = cluster
+        .files
+        .values()
+        .filter(|file| !(has_routed && is_certificate(file)));
+    for id in Vec::from_iter(unused.map(|file| file.id)) {
         take_file(cluster, id);
     }
 }

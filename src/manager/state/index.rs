@@ -20,6 +20,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::owned::Object;
 use crate::port_owners::PortOwners;
 use crate::ports::PortTable;
+use crate::routed_containers::RoutedContainers;
 use crate::service_networks::referenced_networks;
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -53,6 +54,7 @@ pub(super) struct Index {
     pub(super) sockets: OrdMap<(NodeId, SocketScope), u32>,
     pub(super) ports: PortTable,
     pub(super) port_owners: PortOwners,
+    pub(super) routed: RoutedContainers,
     by_node: OrdSet<(NodeId, RequestId)>,
     /// Placements whose containers do not exist yet.
     pub(super) unbound: OrdSet<RequestId>,
@@ -220,6 +222,7 @@ impl Index {
             }
         }
         self.ports.add(placement);
+        self.routed.add(placement);
         self.port_owners.add_placement(placement);
         self.count_for_team(placement, Resources::saturating_add);
     }
@@ -315,6 +318,7 @@ impl Index {
             }
         }
         self.ports.remove(placement);
+        self.routed.remove(placement);
         self.port_owners.remove_placement(placement);
         self.count_for_team(placement, Resources::saturating_sub);
     }

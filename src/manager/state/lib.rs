@@ -44,6 +44,7 @@ mod removals;
 mod replaced;
 mod restarts;
 mod rotation;
+mod routed_containers;
 pub mod service_addresses;
 pub mod service_networks;
 mod services;
@@ -87,9 +88,9 @@ pub use command::{
 };
 pub use deferred::DeferredJob;
 pub use envelope::{
-    ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
-    NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS,
-    SERVICES, TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
+    ACCESS, AGENTS, BadEnvelope, DEPLOYS, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION,
+    MONITORING, MOVES, NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, SAFE_MOVES, SAFE_UPDATES,
+    SCOPED_SOCKETS, SERVICES, TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS, VOLUME_RECOVERY,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -615,6 +616,7 @@ impl Cluster {
         let placement = self.placements.remove(&request)?;
         self.index.remove_placement(&placement);
         self.released.extend(placement.create_specs());
+        routed_containers::note_removal(self, &placement);
         networks::unbind_unused(self, &placement.networks);
         Some(placement)
     }

@@ -18,7 +18,7 @@ use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 use crate::{
     Cluster, DeferredJob, MOVES, cancelled_moves, deferred, nodes, placements, replaced,
-    stray_volumes, superseded, tasks, volume_moves,
+    routed_containers, stray_volumes, superseded, tasks, volume_moves,
 };
 
 /// The maximum number of previous IDs that still resolve to a container.
@@ -54,6 +54,7 @@ impl Reservation {
             claim: replaced.claim,
             generic: replaced.generic.clone(),
             ports,
+            ingress: replaced.ingress.clone(),
             networks: replaced.networks.clone(),
             volumes: replaced.volumes.clone(),
             new_volumes: new_volumes.collect(),
@@ -113,11 +114,18 @@ pub(super) fn set_create_spec(
         placement.if_lost.restarts = new.restarts;
         placement.if_lost.own_policy = new.own_policy;
         placement.if_lost.exclusive = new.exclusive;
+        if let Some(adopted) = &new.adopted_ingress {
+            routed_containers::adopt(cluster, &mut placement, adopted);
+        }
         for claim in &new.adopted_ports {
             let (owner, port) = (placement.team.as_ref(), claim.port);
-            if cluster
-                .check_port_owner(owner, port.protocol, port.number)
-                .is_ok()
+            let is_backend = placement
+                .backend_ports()
+                .any(|backend| backend.port.number == port.number);
+            if !is_backend
+                && cluster
+                    .check_port_owner(owner, port.protocol, port.number)
+                    .is_ok()
             {
                 placement.ports.push(claim.clone());
             }

@@ -13,8 +13,8 @@ use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 use crate::{
-    Cluster, DeferredJob, OWNERS, deferred, moves, networks, nodes, replaced, stray_volumes, teams,
-    volumes,
+    Cluster, DeferredJob, OWNERS, deferred, moves, networks, nodes, replaced, routed_containers,
+    stray_volumes, teams, volumes,
 };
 
 pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result<Change, Refusal> {
@@ -27,6 +27,9 @@ pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result
     check_schedulable(cluster, reservation.node)?;
     teams::check_ownership(cluster, &reservation)?;
     cluster.check_container_ports(reservation.team.as_ref(), &reservation.ports)?;
+    if let Some(ingress) = &reservation.ingress {
+        routed_containers::check(cluster, reservation.team.as_ref(), ingress)?;
+    }
     check_reservation(cluster, &reservation)?;
     check_chosen_unique(cluster, request, &reservation.ports)?;
     check_ports_free(cluster, reservation.node, request, reservation.ports.iter())?;
@@ -367,6 +370,7 @@ pub(super) fn hold(
         claim,
         generic,
         ports,
+        ingress,
         create_spec_id,
         if_lost,
         team,
@@ -404,6 +408,7 @@ pub(super) fn hold(
         holds_resources,
         run: 1,
         ports,
+        ingress,
         networks,
         former_networks: Vec::new(),
         predates_removals: false,
@@ -421,6 +426,7 @@ pub(super) fn hold(
         version: 1,
         team,
     };
+    routed_containers::record_backend_ports(cluster, &placement);
     if container.is_some() {
         volumes::mark_volumes_created(cluster, &placement);
     }

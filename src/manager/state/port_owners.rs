@@ -3,7 +3,7 @@
 //! The managers and the nodes' ingress serve a port for the whole cluster, so a number has one owner on all nodes and
 //! addresses. A container keeps its ports while it is stopped, so that it can start again.
 //!
-//! **Invariant**: no command gives a port a second owner, except among services that share it by host name.
+//! **Invariant**: no command gives a port a second owner, except among services and containers that share it by host name.
 
 use std::collections::BTreeSet;
 
@@ -197,7 +197,10 @@ impl Claim {
 }
 
 fn claims_of_placement(placement: &Placement) -> impl Iterator<Item = Claim> {
-    claims_of_container(placement.team.as_ref(), placement.ports.iter())
+    let team = placement.team.as_ref();
+    let of_ingress = placement.ingress.iter().flat_map(|ingress| &ingress.ports);
+    claims_of_container(team, placement.ports.iter())
+        .chain(of_ingress.map(move |port| Claim::of_service(team, port)))
 }
 
 /// Leaves out the ports behind the ingress, which [`task_ports`] gives to the task's service.

@@ -214,7 +214,7 @@ pub(super) fn held(placement: &Placement) -> impl Iterator<Item = &PortClaim> {
 pub(super) fn is_held(claim: &PortClaim, holds_resources: bool) -> bool {
     match claim.origin {
         PortOrigin::Requested | PortOrigin::Task => holds_resources,
-        PortOrigin::Chosen => true,
+        PortOrigin::Chosen | PortOrigin::Backend => true,
         PortOrigin::Waiting | PortOrigin::Exposed => false,
     }
 }

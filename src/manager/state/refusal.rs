@@ -566,6 +566,16 @@ pub enum Refusal {
         /// That service.
         service: ServiceId,
     },
+    /// A container with ingress labels uses the port.
+    #[error(
+        "port '{port}' is already in use by container '{name}' as an ingress port: to share it, give both a route"
+    )]
+    IngressTakenByContainer {
+        /// The port.
+        port: u16,
+        /// The name of the container.
+        name: String,
+    },
     /// Another service publishes the port in host mode.
     #[error(
         "port '{port}' is already in use by service '{name}' ({service}) as a host-published port"

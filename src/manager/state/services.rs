@@ -208,6 +208,7 @@ impl Cluster {
                     service: holder.id,
                 });
             }
+            crate::routed_containers::check_port(self, id, port)?;
             let publishers = self.index.publishers(key).filter(|_| port.is_ingress);
             let mut publishers = publishers.filter_map(|id| self.service(id));
             if let Some(publisher) = publishers.find(other) {

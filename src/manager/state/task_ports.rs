@@ -15,7 +15,7 @@ use crate::{Cluster, services};
 /// The owner of a number: a port in the containers of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskPort {
-    /// The service, which may have been removed.
+    /// The service or the group of routed containers, which may have been removed.
     pub service: ServiceId,
     /// The protocol.
     pub protocol: Protocol,
@@ -38,6 +38,15 @@ pub fn owner(cluster: &Cluster, number: u16) -> Option<TaskPort> {
     cluster.task_ports.get(&number).copied()
 }
 
+/// Returns the numbers of an owner. It reads all numbers, of which there are a few thousand at most.
+pub fn numbers_of(cluster: &Cluster, owner: TaskPort) -> impl Iterator<Item = u16> {
+    let owned = cluster
+        .task_ports
+        .iter()
+        .filter(move |(_, other)| **other == owner);
+    owned.map(|(number, _)| *number)
+}
+
 /// Returns when a service was removed, unless many others have been removed since.
 pub fn removed_at(cluster: &Cluster, service: ServiceId) -> Option<Timestamp> {
     cluster.removed_services.get(&service).copied()
@@ -57,7 +66,7 @@ pub(super) fn check(
 ) -> Result<(), Refusal> {
     let is_taken = |claim: &PortClaim| {
         owner(cluster, claim.port.number).is_some_and(|owner| {
-            owner != TaskPort::of(service, claim) && cluster.service(owner.service).is_some()
+            owner != TaskPort::of(service, claim) && cluster.has_service_or_group(owner.service)
         })
     };
     match claims(ports).any(is_taken) {

@@ -21,6 +21,7 @@ mod subnet_layout;
 mod backoff;
 mod caller;
 mod certificate;
+mod container_ingress;
 mod endpoint;
 mod grant;
 mod host_options;
@@ -53,6 +54,7 @@ pub use caller::{Caller, Realm};
 pub use certificate::{
     AmbiguousRenewal, BadClientName, ClientAccess, ClientCertificate, ClientName, renewed_access,
 };
+pub use container_ingress::{AdoptedIngress, ContainerIngress};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
 pub use grant::{BadGrant, Grant};
 pub use host_options::HostOptions;

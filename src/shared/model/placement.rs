@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::generic::Counts;
 use crate::{
-    BlobId, ContainerId, NetworkId, NodeId, OnNodeLoss, PortClaim, Realm, RequestId, Resources,
-    Restarts, ServiceId, SocketRole, SocketScope, TaskId, TeamName, Volume,
+    BlobId, ContainerId, ContainerIngress, NetworkId, NodeId, OnNodeLoss, PortClaim, PortOrigin,
+    Realm, RequestId, Resources, Restarts, ServiceId, SocketRole, SocketScope, TaskId, TeamName,
+    Volume,
 };
 
 /// The record that one container belongs on one node. It lasts from the reservation until the container is removed.
@@ -46,6 +47,9 @@ pub struct Placement {
     pub run: u32,
     /// The ports that it publishes, held or not.
     pub ports: Vec<PortClaim>,
+    /// The ports that the ingress opens for it, if it has ingress labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<Box<ContainerIngress>>,
     /// The cluster's networks that it joins.
     pub networks: Vec<NetworkId>,
     /// The networks that it left most recently, oldest first. Its engine may still carry out a delayed connect to one of them.
@@ -150,6 +154,18 @@ impl Placement {
         let original = self.original.as_ref();
         let of_original = original.and_then(|original| original.placement.create_spec_id);
         self.create_spec_id.into_iter().chain(of_original)
+    }
+
+    /// Returns the ID of its ingress group, if it has ingress labels.
+    pub fn ingress_group(&self) -> Option<ServiceId> {
+        Some(self.ingress.as_ref()?.group_id(self.team.as_ref()))
+    }
+
+    /// Returns the host ports through which the ingress reaches it, if it has ingress labels.
+    pub fn backend_ports(&self) -> impl Iterator<Item = &PortClaim> {
+        self.ports
+            .iter()
+            .filter(|claim| claim.origin == PortOrigin::Backend)
     }
 
     /// Returns the scope of its Docker socket, if the cluster serves that.

@@ -117,6 +117,8 @@ pub enum PortOrigin {
     /// Chosen by the cluster for the ingress to reach a task. Held while the task runs, and never given to another service
     /// while a node may have a route to it.
     Task,
+    /// Like `Task`, for a container with ingress labels. Unique in the cluster, and kept until the container is removed.
+    Backend,
     /// Chosen by the user while another container of the node held it. Not held: the engine decides when this container
     /// starts.
     Waiting,

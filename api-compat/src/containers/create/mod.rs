@@ -85,6 +85,14 @@ pub struct Create<'a> {
     pub auto_remove: bool,
 }
 
+impl Create<'_> {
+    /// Returns the value of a label.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        let found = self.labels.iter().find(|(key, _)| key == name);
+        found.map(|(_, value)| &**value)
+    }
+}
+
 /// A parsed body that can be changed.
 pub struct Body<'a> {
     edit: Edit<'a>,

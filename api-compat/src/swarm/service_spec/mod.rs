@@ -171,9 +171,6 @@ pub enum PublishMode {
     Host,
 }
 
-/// The default connection draining timeout.
-const DRAIN: Duration = Duration::from_secs(10);
-
 /// The maximum number of tasks per service, so that a typo cannot fill the Raft log.
 const TASKS_MAX: u64 = 100_000;
 
@@ -278,15 +275,7 @@ impl ServiceSpec {
                 "the label {label} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"
             )));
         }
-        match self.labels.get(labels::DRAIN) {
-            Some(text) if values::duration(text).is_none() => {
-                Err(ApiError::bad_parameter(format!(
-                    "the label {}={text} must be a duration such as 30s",
-                    labels::DRAIN
-                )))
-            }
-            _ => Ok(()),
-        }
+        ingress_spec::drain(&self.labels).map(drop)
     }
 
     fn check_exclusive(&self) -> Result<(), ApiError> {
@@ -331,10 +320,7 @@ impl ServiceSpec {
 
     /// How long a task's connections may drain before it stops.
     pub fn drain(&self) -> Duration {
-        let label = self.labels.get(labels::DRAIN);
-        label
-            .and_then(|text| values::duration(text))
-            .unwrap_or(DRAIN)
+        ingress_spec::drain(&self.labels).unwrap_or(ingress_spec::DEFAULT_DRAIN)
     }
 }
 

@@ -273,7 +273,8 @@ fn concerned_nodes(view: &View<'_>, kind: Kind, plan: &Plan) -> BTreeSet<NodeId>
 fn affects_agents(now: &Cluster, before: &Cluster) -> bool {
     !(changes::services(now, before).is_empty()
         && changes::updated_nodes(now, before).is_empty()
-        && changes::files(now, before).is_empty())
+        && changes::files(now, before).is_empty()
+        && changes::routed_ports(now, before).is_empty())
         || changes::protection_differs(now, before)
         || changes::sockets_differ(now, before)
 }

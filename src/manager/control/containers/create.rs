@@ -21,7 +21,9 @@ use std::time::Duration;
 use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host, stop_timeout_of_create};
 use flotilla_model::inventory::Details;
-use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, RequestId, Team};
+use flotilla_model::{
+    BlobId, Caller, ContainerId, ContainerIngress, NodeId, NodeName, PortClaim, RequestId, Team,
+};
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
 };
@@ -64,6 +66,8 @@ pub struct Created {
     pub node_id: NodeId,
     /// The host ports that the container holds on the node.
     pub ports: Vec<PortClaim>,
+    /// The ports that the ingress opens for it.
+    pub ingress: Option<Box<ContainerIngress>>,
     /// The engine's reply.
     pub reply: EngineReply,
     /// A warning for the client.

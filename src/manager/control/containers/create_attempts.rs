@@ -204,6 +204,7 @@ impl<'a> CreateAttempts<'a> {
             node: host.info.name.clone(),
             node_id: host.info.id,
             ports: reserved.choice.ports.clone(),
+            ingress: reserved.choice.ingress.clone(),
             reply: outcome?,
             warning: reserved.warning.clone(),
         }))

@@ -27,6 +27,7 @@ use flotilla_protocol::Subnet;
 use flotilla_state::Refusal;
 use http::StatusCode;
 
+use super::routed;
 use crate::Error;
 
 /// The container's placement and the resources prepared on its node.
@@ -65,7 +66,14 @@ pub(crate) fn request(
         managed.push((labels::RESTART, restart));
         body.never_restart();
     }
-    let at_managers = shared_ingress_ports(input.wanted, &prepared.choice.numbers);
+    let mut at_managers = shared_ingress_ports(input.wanted, &prepared.choice.numbers);
+    at_managers.extend(routed::ingress_ports(prepared.choice));
+    let ingress_spec = routed::spec_label(prepared.choice);
+    managed.extend(
+        ingress_spec
+            .as_deref()
+            .map(|spec| (labels::INGRESS_SPEC, spec)),
+    );
     let at_managers = ingress::write(&at_managers);
     if !at_managers.is_empty() {
         managed.push((labels::INGRESS, &at_managers));
@@ -87,6 +95,7 @@ pub(crate) fn request(
         managed.or_else(|| networks::unmanaged_network_on(view, prepared.choice.node, reference))
     });
     let body = with_cluster_names(view, body.finish(), prepared, input.version)?;
+    let body = routed::with_backend_ports(view, body, prepared.choice)?;
     let body = with_log_limit(body, view.cluster, prepared.choice.node);
     let body = Requested::record_more(input.body, body, Some(&request));
     let mut query = input.query.clone();

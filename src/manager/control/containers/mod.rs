@@ -14,6 +14,7 @@ pub(crate) mod ports;
 mod restarts;
 mod resumed_create;
 mod reverts;
+mod routed;
 mod sockets;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;

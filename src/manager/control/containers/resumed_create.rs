@@ -166,6 +166,7 @@ impl Containers {
             node_id: placement.node,
             node: node.info.name.clone(),
             ports: placement.ports.clone(),
+            ingress: placement.ingress.clone(),
             reply: EngineReply {
                 status: StatusCode::CREATED,
                 headers: HeaderMap::from_iter([(

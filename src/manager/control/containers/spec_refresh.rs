@@ -14,7 +14,7 @@ use api_compat::json::view::Malformed;
 use api_compat::networks::members::with_aliases;
 use flotilla_model::inventory::Container;
 use flotilla_model::{BlobId, Caller, RequestId};
-use flotilla_planner::scheduler::{adopted_ports, reschedule_info_of};
+use flotilla_planner::scheduler::{adopted_ingress, adopted_ports, reschedule_info_of};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, NewCreateSpec, Refusal, SAFE_MOVES};
 use futures_util::FutureExt as _;
@@ -147,6 +147,7 @@ impl Containers {
             own_policy: preferences.own_policy,
             exclusive,
             adopted_ports: adopted_ports(&cluster, placement, &wanted),
+            adopted_ingress: adopted_ingress(&cluster, placement, &response),
         });
         let proposal = Proposal {
             request: RequestId::from_bytes(clock::random_bytes()),

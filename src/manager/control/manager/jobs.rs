@@ -83,6 +83,7 @@ impl Manager {
     async fn perform_deferred(&self, host: &Arc<Host>, job: &DeferredJob) -> Result<(), JobError> {
         match job {
             DeferredJob::RemoveContainer { request } => {
+                self.services.drain_moved(*request).await;
                 return self.cleanup.complete_deferred_removal(host, *request).await;
             }
             DeferredJob::Disconnect { request, network } => {

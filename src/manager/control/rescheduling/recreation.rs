@@ -250,6 +250,7 @@ impl Rescheduler {
             node: placement.node,
             numbers: retained_port_numbers(&wanted, &placement.ports),
             ports: placement.ports.clone(),
+            ingress: placement.ingress.clone(),
             joins: self
                 .core
                 .view(|view| networks::joins_on_recreate(view, &wanted, placement)),

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_model::{Backoff, ContainerId, ManagerId};
+use flotilla_model::{Backoff, ContainerId, ManagerId, RequestId};
 use flotilla_runtime::clock;
 use flotilla_state::connections;
 use flotilla_transport::full;
@@ -47,6 +47,40 @@ impl Services {
         if self.core.cluster().accepts_connections(container) {
             return Err(JobError::Pending("the task still accepts connections"));
         }
+        // The deadline changes if the service is updated or removed.
+        let is_draining = || {
+            let cluster = self.core.cluster();
+            let until = connections::task_in(&cluster, container)
+                .and_then(|task| connections::drains_until(&cluster, task));
+            until.is_some_and(|until| until > clock::now())
+        };
+        self.until_unused(container, is_draining).await;
+        Ok(())
+    }
+
+    /// Lets the connections of a routed container finish, if it is about to stop because its replacement runs on another node.
+    pub(crate) async fn drain_moved(&self, request: RequestId) {
+        let moved = self.core.view(|view| {
+            let former = view
+                .inventory
+                .get(&view.cluster.tombstone(request)?.container?)?;
+            let replacement = view.replacement(former).filter(|new| view.runs(new))?;
+            let drain = replacement.ingress.as_ref()?.drain();
+            former.state.is_up().then_some((former.id, drain))
+        });
+        if let Some((container, drain)) = moved {
+            let began = clock::instant();
+            self.until_unused(container, || clock::instant() - began < drain)
+                .await;
+        }
+    }
+
+    /// Waits until no ingress has a connection to a container that gets no new ones, for as long as it `is_draining`.
+    pub(crate) async fn until_unused(
+        &self,
+        container: ContainerId,
+        is_draining: impl Fn() -> bool,
+    ) {
         let term = self.core.term();
         let is_routed_by_nodes = || {
             self.core
@@ -58,13 +92,6 @@ impl Services {
         {
             let _ = tokio::time::timeout(UPDATE_TIMEOUT, term.agents.until_updated()).await;
         }
-        // The deadline changes if the service is updated or removed.
-        let is_draining = || {
-            let cluster = self.core.cluster();
-            let until = connections::task_in(&cluster, container)
-                .and_then(|task| connections::drains_until(&cluster, task));
-            until.is_some_and(|until| until > clock::now())
-        };
         let mut pause = BACKOFF.initial;
         while is_draining()
             && (self.routes_clients_to(container)
@@ -74,7 +101,6 @@ impl Services {
             tokio::time::sleep(pause).await;
             pause = BACKOFF.after(pause);
         }
-        Ok(())
     }
 
     async fn any_peer_routes_to(&self, container: ContainerId) -> bool {

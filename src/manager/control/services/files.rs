@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use bytes::Bytes;
-use flotilla_model::{BlobId, Caller, FileId, RequestId, ServiceFile};
+use flotilla_model::{BlobId, Caller, FileId, RequestId, ServiceFile, TeamName};
+use flotilla_planner::access::conflicts::describe;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, NewFile, Refusal};
 use raft_store::{Blob, BlobError};
@@ -16,8 +17,8 @@ use super::Services;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 use crate::{Core, Error};
 
-/// Refuses the removal of a secret that a service's label names as its TLS certificate. The state checks those that tasks mount.
-fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
+/// Refuses the removal of a secret that a label names as a TLS certificate. The state checks those that tasks mount.
+fn check_not_served(cluster: &Cluster, id: FileId, reader: Option<&TeamName>) -> Result<(), Error> {
     let Some(secret) = cluster.file(id).filter(|file| file.kind == Kind::Secret) else {
         return Ok(());
     };
@@ -26,6 +27,14 @@ fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
         .filter(|service| service.team.is_none() || service.team == secret.team)
         .map(|service| service.name.clone())
         .collect();
+    let mut containers = cluster.containers_with_certificate(&secret.name);
+    if let Some(user) = containers.find(|user| user.team.is_none() || user.team == secret.team) {
+        let user = describe(reader, user.team.as_ref(), "container", &user.name);
+        return Err(Error::Conflict(format!(
+            "secret '{}' is the TLS certificate of {user}",
+            secret.name
+        )));
+    }
     if services.is_empty() {
         return Ok(());
     }
@@ -37,14 +46,17 @@ fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
     }))
 }
 
-/// Refuses a team's secret whose name an admin's service has taken with its TLS label. That service would serve it.
+/// Refuses a team's secret whose name an admin's service or container has in its TLS label, and would serve.
 fn check_no_admin_awaits(cluster: &Cluster, new: &NewFile, caller: &Caller) -> Result<(), Error> {
     let is_repeated = cluster.file(new.id).is_some();
     if caller.team.is_none() || new.kind != Kind::Secret || is_repeated {
         return Ok(());
     }
     let mut services = cluster.services_with_certificate(&new.name);
-    if services.any(|service| service.team.is_none()) {
+    let mut containers = cluster.containers_with_certificate(&new.name);
+    if services.any(|service| service.team.is_none())
+        || containers.any(|container| container.team.is_none())
+    {
         return Err(Error::Refused(Refusal::FileNameTaken {
             kind: new.kind,
             name: new.name.clone(),
@@ -118,7 +130,7 @@ impl Services {
     pub async fn remove_file(&self, file: FileId, caller: &Caller) -> Result<(), Error> {
         let request = RequestId::from_bytes(clock::random_bytes());
         let decide = |cluster: &Arc<Cluster>| {
-            check_no_service_serves(cluster, file)?;
+            check_not_served(cluster, file, caller.team.as_ref())?;
             let proposal = Proposal::new(request, caller.clone(), Command::RemoveFile { file });
             Ok::<_, Error>((proposal, ()))
         };

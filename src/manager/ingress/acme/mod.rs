@@ -136,32 +136,34 @@ impl Timers {
 }
 
 /// Returns the hosts that use ACME. Each has a digest of the settings whose change is worth an immediate retry: its
-/// services, whether they publish port 80, and their forced updates.
+/// containers and services, whether those publish port 80, and their forced updates.
 fn hosts(cluster: &Cluster) -> BTreeMap<AcmeHost, String> {
-    let mut all: BTreeMap<AcmeHost, String> = BTreeMap::new();
-    for service in cluster
+    let services = cluster
         .services()
-        .filter(|one| one.spec.text.contains(labels::TLS))
-    {
-        let Ok(spec) = service.spec.read() else {
-            continue;
-        };
-        let entry = spec.entry();
-        let Some(Tls::Acme(directory)) = entry.tls else {
-            continue;
-        };
+        .filter(|service| service.spec.text.contains(labels::TLS));
+    let of_services = services.filter_map(|service| {
+        let spec = service.spec.read().ok()?;
         let is_open = service.spec.ingress(Protocol::Tcp, 80).is_some();
-        for route in entry.routes {
+        Some((
+            spec.entry(),
+            format!("{} {is_open} {}", service.id, spec.task.force_update),
+        ))
+    });
+    let of_containers = cluster
+        .routed_containers()
+        .map(|(placement, ingress)| (ingress.spec(), placement.request.to_string()));
+    let mut all: BTreeMap<AcmeHost, String> = BTreeMap::new();
+    for (spec, settings) in of_services.chain(of_containers) {
+        let Some(Tls::Acme(directory)) = spec.tls else {
+            continue;
+        };
+        for route in spec.routes {
             let wanted = AcmeHost {
                 directory: directory.clone(),
                 host: route.host,
             };
             let inputs = all.entry(wanted).or_default();
-            let text = format!(
-                "{inputs} {} {is_open} {}",
-                service.id, spec.task.force_update
-            );
-            *inputs = format!("{:016x}", short_digest(&text));
+            *inputs = format!("{:016x}", short_digest(&format!("{inputs} {settings}")));
         }
     }
     all

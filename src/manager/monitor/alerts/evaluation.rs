@@ -188,11 +188,16 @@ impl Memory {
 
 fn certificate_secrets(cluster: &Cluster) -> Vec<Arc<ServiceFile>> {
     let mut secrets = Vec::new();
-    for service in cluster
+    let services = cluster
         .services()
-        .filter(|it| it.spec.text.contains(labels::TLS))
+        .filter(|service| service.spec.text.contains(labels::TLS));
+    let of_containers = cluster
+        .routed_containers()
+        .map(|(_, ingress)| ingress.spec());
+    for ingress in services
+        .map(|service| service.spec.entry())
+        .chain(of_containers)
     {
-        let ingress = service.spec.entry();
         match &ingress.tls {
             Some(Tls::Secret(name)) => {
                 secrets.extend(cluster.file_named(Kind::Secret, name).cloned())

@@ -130,6 +130,15 @@ pub fn check_container(
             return Err(refusal(team, "HostConfig.MemoryReservation", remedy));
         }
         let mut allowed = container::validate(team, body.to_string().as_bytes(), source)?;
+        if let Some(ingress) = &placement.ingress {
+            super::ingress::check(
+                view,
+                team,
+                &ingress.labels,
+                &ingress.port_configs(),
+                "HostConfig.PortBindings",
+            )?;
+        }
         check_references(view, team, &mut allowed, source).map(|()| allowed)
     });
     let allowed =

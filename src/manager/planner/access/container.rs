@@ -2,9 +2,11 @@
 //!
 //! **Invariant**: the result has a memory limit and a process limit, and a CPU limit if the team has a CPU quota.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use api_compat::extensions::labels;
+use api_compat::containers::create::Body;
+use api_compat::extensions::{container_ingress, labels};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Grant, Team};
 use serde_json::{Value, json};
@@ -119,7 +121,7 @@ pub fn validate(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiEr
     check_kernel_settings(team, host)?;
     check_mounts(team, host)?;
     check_limits(team, host, HOST)?;
-    check_published_ports(team, host, source)?;
+    check_published_ports(team, &body, source)?;
     if source != Source::ClientWithFiles {
         binds::check(team, body.to_string().as_bytes())?;
     }
@@ -332,7 +334,25 @@ fn check_limits(team: &Team, limits: &Value, parent: &str) -> Result<(), ApiErro
 }
 
 /// Besides system ports, refuses those that an engine would publish without a claim in the table of port owners.
-fn check_published_ports(team: &Team, host: &Value, source: Source) -> Result<(), ApiError> {
+/// Returns the key and index of each binding that becomes an ingress port of a container with routes.
+fn routed_bindings(body: &Value) -> Result<BTreeSet<(String, usize)>, ApiError> {
+    if body["Labels"][labels::ROUTE].is_null() {
+        return Ok(BTreeSet::new());
+    }
+    let text = body.to_string();
+    let wanted = Body::parse(text.as_bytes())?.read()?;
+    let is_routed = container_ingress::is_requested(&wanted);
+    let bindings = wanted.host_ports.iter();
+    let routed =
+        bindings.filter(|binding| is_routed && container_ingress::ingress_port(binding).is_some());
+    Ok(routed
+        .map(|binding| (binding.key.to_string(), binding.index))
+        .collect())
+}
+
+/// Leaves the ingress ports of a client's container to [`ingress::check`](super::ingress::check).
+fn check_published_ports(team: &Team, body: &Value, source: Source) -> Result<(), ApiError> {
+    let host = &body["HostConfig"];
     let publishes_all = host["PublishAllPorts"] == true;
     let mut bindings = members(&host["PortBindings"]).peekable();
     // They would be published as soon as the container is connected to another network.
@@ -348,8 +368,13 @@ fn check_published_ports(team: &Team, host: &Value, source: Source) -> Result<()
         let what = "HostConfig.PublishAllPorts in a service";
         return Err(refusal(team, what, "publish each port with --publish"));
     }
+    let routed = routed_bindings(body)?;
     for (port, host_ports) in bindings {
-        for host_port in items(host_ports).map(|binding| text(&binding["HostPort"])) {
+        for (index, binding) in items(host_ports).enumerate() {
+            if source != Source::Task && routed.contains(&(port.to_owned(), index)) {
+                continue;
+            }
+            let host_port = text(&binding["HostPort"]);
             check_host_port(team, host_port)?;
             if host_port.contains('-') && port.to_ascii_lowercase().ends_with("/sctp") {
                 return Err(refusal(team, "a range of SCTP ports", "name one port"));

@@ -14,6 +14,7 @@
 //! | [`conflicts`] | what an error says about another owner's objects |
 //! | [`parameters`] | which query parameters reach an engine |
 //! | [`container`], [`service`], [`objects`] | which bodies a team may send |
+//! | [`ingress`] | which routes, certificates and ingress ports it may have |
 //! | [`images`] | which images a team may use and name |
 //! | [`builder`] | where it builds, and what its built images are called |
 //! | [`binds`] | which paths of a host it may mount |
@@ -31,6 +32,7 @@ pub mod builder;
 pub mod conflicts;
 pub mod container;
 pub mod images;
+pub mod ingress;
 #[cfg(test)]
 mod isolation_tests;
 mod names;

@@ -14,14 +14,22 @@ const SHORT_ID_LENGTH: usize = 12;
 /// Flotilla's labels that a team may put on containers.
 pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::AFFINITY,
+    labels::BACKEND_PROTOCOL,
     labels::CONSTRAINT,
+    labels::DRAIN,
     labels::ENTRY,
     labels::EXCLUSIVE,
+    labels::HTTP,
     labels::MIN_AVAILABLE,
     labels::NODE,
     labels::ON_NODE_LOSS,
+    labels::PORT,
+    labels::PROXY_PROTOCOL,
+    labels::ROUTE,
     labels::SOCKET,
     labels::STRATEGY,
+    labels::TLS,
+    labels::TRUSTED_PROXIES,
 ];
 
 /// Checks the name of a new object. An empty one is generated later.

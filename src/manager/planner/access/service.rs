@@ -9,15 +9,14 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
 use api_compat::swarm::file_spec::Kind;
-use api_compat::swarm::ingress_spec::Tls;
-use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
+use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::stored_spec;
-use flotilla_model::{Grant, Team};
+use flotilla_model::Team;
 
 use super::assignment::stack_in;
 use super::container::{self, Source};
 use super::references::{BUILTIN_NETWORKS, check_endpoint};
-use super::{admin_only, check_name, check_references, names, needs_grant, ownership, projects};
+use super::{admin_only, check_name, check_references, names, ownership, projects};
 use crate::view::View;
 
 /// Tasks beyond the quota stay pending, and cost the managers memory.
@@ -37,8 +36,6 @@ const LABELS: [&str; 12] = [
     labels::TLS,
     labels::TRUSTED_PROXIES,
 ];
-/// The ports that routed services share.
-const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// Returns the spec to store: with the IDs of its networks, and with the team's constraints.
 pub fn validate(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiError> {
@@ -84,7 +81,7 @@ pub fn validate(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiE
                 .ok_or_else(|| kind.missing(&[&file.name]))?;
         }
     }
-    check_ingress(view, team, &spec)?;
+    super::ingress::check(view, team, &spec.labels, &spec.ports, "EndpointSpec.Ports")?;
     let mut sample = container::validate(team, &sample_body(&text, &spec)?, Source::Task)?;
     check_references(view, team, &mut sample, Source::Task)?;
     stored_spec::with_constraints(&text, &team.constraints)
@@ -104,64 +101,4 @@ fn sample_body(text: &str, spec: &ServiceSpec) -> Result<Vec<u8>, ApiError> {
         generic: &BTreeMap::new(),
     };
     create_body(&task).map_err(|rejected| ApiError::bad_parameter(rejected.0))
-}
-
-fn check_ingress(view: &View<'_>, team: &Team, spec: &ServiceSpec) -> Result<(), ApiError> {
-    let ingress = spec.entry();
-    for route in &ingress.routes {
-        let host = route.host.trim_start_matches("*.");
-        let covers = |domain: &str| {
-            host.strip_suffix(domain)
-                .is_some_and(|it| it.is_empty() || it.ends_with('.'))
-        };
-        if host.is_empty() {
-            return Err(admin_only(
-                team,
-                format!("the label {} without a host name", labels::ROUTE),
-            ));
-        }
-        if !team
-            .grants
-            .iter()
-            .any(|grant| matches!(grant, Grant::Route(domain) if covers(domain)))
-        {
-            let what = format!("the label {} with {host}", labels::ROUTE);
-            return Err(needs_grant(team, what, &Grant::Route(host.to_owned())));
-        }
-    }
-    match &ingress.tls {
-        Some(Tls::Secret(name)) => {
-            let found = ownership::file(view.cluster, team, Kind::Secret, name).ok();
-            found
-                .filter(|it| it.name == *name)
-                .ok_or_else(|| Kind::Secret.missing(&[name]))?;
-        }
-        // The managers would send requests to the team's URL.
-        Some(Tls::Acme(_))
-            if spec
-                .labels
-                .get(labels::TLS)
-                .is_some_and(|it| it.contains(':')) =>
-        {
-            return Err(admin_only(
-                team,
-                format!("the label {} with a URL", labels::TLS),
-            ));
-        }
-        Some(Tls::Acme(_)) | None => {}
-    }
-    for port in spec
-        .ports
-        .iter()
-        .filter(|port| port.mode == PublishMode::Ingress)
-    {
-        let number = port.published;
-        ownership::check_observed_port(view, team, &port.protocol, number)?;
-        let is_routed =
-            !ingress.routes.is_empty() && port.protocol == "tcp" && ingress.is_http(number);
-        if !is_routed || !WEB_PORTS.contains(&number) {
-            container::check_ports(team, "EndpointSpec.Ports", number..=number)?;
-        }
-    }
-    Ok(())
 }

@@ -47,6 +47,9 @@ pub fn used_by_container(
         .flat_map(|it| [it.port.number].into_iter().chain(it.substitutes));
     let ports = numbers.filter_map(|number| ungranted_port(team, number..=number));
     used.extend(ports.map(|port| Grant::Ports(port, port)));
+    if let Some(ingress) = &placement.ingress {
+        used.extend(super::ingress::missing_grants(team, ingress));
+    }
     for network in placement
         .networks
         .iter()

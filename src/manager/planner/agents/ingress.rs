@@ -72,7 +72,7 @@ struct Part {
 /// Returns the nodes that need an ingress, each with whether it opens the published ports. Includes those that cannot
 /// run one.
 pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
-    if view.cluster.feature_level() < AGENTS || publishers(view).next().is_none() {
+    if view.cluster.feature_level() < AGENTS || published_ports(view).next().is_none() {
         return BTreeMap::new();
     }
     let unfit = view.policy().node_ingress.clone().map(|constraints| {
@@ -131,11 +131,10 @@ impl Draft {
         draft.needs_relay = needs_relay(view);
         draft.shared.health_port = view.policy().ingress_health_port;
         draft.shared.nodes = remote_nodes(view);
-        let ports: BTreeSet<_> = publishers(view).flat_map(|it| ports_of(it)).collect();
-        for id in ports {
-            if let Some(port) =
-                routing::service_port(view.cluster, id, |it| running(view, it).cloned().collect())
-            {
+        for id in BTreeSet::from_iter(published_ports(view)) {
+            let tasks_of = |service: &Service| running(view, service).cloned().collect();
+            let find = |container| view.inventory.get(&container).cloned();
+            if let Some(port) = routing::ingress_port(view.cluster, id, tasks_of, find) {
                 draft.add(view, port);
             }
         }
@@ -273,6 +272,19 @@ impl NodeConfiguration {
     }
 }
 
+/// Returns the ingress ports of services and routed containers, with duplicates.
+pub(super) fn published_ports(view: &View<'_>) -> impl Iterator<Item = PortId> {
+    let of_containers = view
+        .cluster
+        .routed_containers()
+        .flat_map(|(_, ingress)| &ingress.ports);
+    let of_containers =
+        of_containers.filter_map(|port| routing::port_id(port.protocol, port.published));
+    publishers(view)
+        .flat_map(|service| ports_of(service))
+        .chain(of_containers)
+}
+
 /// Returns the services with ingress ports.
 pub(super) fn publishers<'a>(view: &View<'a>) -> impl Iterator<Item = &'a Arc<Service>> {
     view.cluster.services().filter(|service| {
@@ -322,7 +334,7 @@ fn remote_nodes(view: &View<'_>) -> BTreeMap<String, Node> {
 }
 
 /// Includes the ports of the previous spec, which stay open during an update.
-pub(super) fn ports_of(service: &Service) -> impl Iterator<Item = PortId> {
+fn ports_of(service: &Service) -> impl Iterator<Item = PortId> {
     let ports = service
         .previous
         .iter()
@@ -336,22 +348,36 @@ pub(super) fn ports_of(service: &Service) -> impl Iterator<Item = PortId> {
 pub(super) fn needs_relay(view: &View<'_>) -> bool {
     let has_relay = |(node, _)| routing::relay_key(view.cluster, node).is_some();
     unobserved(view).any(has_relay)
+        || view.cluster.routed_containers().any(|(placement, _)| {
+            routing::are_encrypted(view.cluster, placement.networks.iter().copied())
+                || placement
+                    .backend_ports()
+                    .any(|claim| claim.port.address.is_some())
+        })
         || publishers(view).any(|service| {
             let mut ports = running(view, service).flat_map(|it| it.ingress.iter().flatten());
             routing::is_encrypted(view.cluster, service) || ports.any(|port| port.is_private)
         })
 }
 
-/// Returns the tasks that may be serving, on nodes that have not listed their containers since this manager started.
+/// Returns the backends that may be serving, on nodes that have not listed their containers since this manager started.
 fn unobserved<'a>(view: &'a View<'a>) -> impl Iterator<Item = (NodeId, ShortId)> {
     let tasks = publishers(view).flat_map(|it| view.cluster.tasks_of(it.id));
-    tasks.filter(|task| task.is_live()).filter_map(|task| {
-        let placement = view.placement_of_task(task)?;
+    let tasks = tasks
+        .filter(|task| task.is_live())
+        .filter_map(|task| view.placement_of_task(task));
+    let routed = view
+        .cluster
+        .routed_containers()
+        .map(|(placement, _)| placement);
+    let routed = routed.filter(|placement| placement.holds_resources);
+    tasks.chain(routed).filter_map(|placement| {
         let (node, container) = (placement.node, placement.container?);
         let is_known = view.is_listed(node)
             || view
-                .container_of_task(task)
-                .is_some_and(|it| it.ingress.is_some())
+                .inventory
+                .get(&container)
+                .is_some_and(|seen| seen.ingress.is_some())
             || view.cluster.node(node).is_none_or(|it| it.is_down());
         (!is_known).then(|| (node, ShortId::of(container.as_bytes())))
     })

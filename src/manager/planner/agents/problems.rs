@@ -8,11 +8,13 @@ use flotilla_model::{NodeId, Protocol};
 use flotilla_protocol::ingress::{self, PortId, RELAY_PORT};
 use flotilla_protocol::tunnel::{self, LinkState, PORT};
 
-use super::ingress::{needs_relay, ports_of, publishers, remote_address, running, wanted_nodes};
+use super::ingress::{
+    needs_relay, published_ports, publishers, remote_address, running, wanted_nodes,
+};
 use super::{Report, Status};
 use crate::overlay::{Program, problem, problems};
 use crate::routing;
-use crate::view::services::nodes_needing_port;
+use crate::view::services::{ingress_holder, nodes_needing_port};
 use crate::view::{View, overlay};
 
 /// The limit for warnings about the nodes' ingress.
@@ -74,30 +76,27 @@ pub fn ingress_warnings(
 
 /// Returns the warnings about services that publish a port which the ingress needs itself.
 fn own_port_warnings(view: &View<'_>) -> Vec<String> {
-    let publisher = |port| {
-        let service = view.cluster.services_at(Protocol::Tcp, port).next()?;
-        Some(&service.name)
-    };
+    let publisher = |port| ingress_holder(view.cluster, None, Protocol::Tcp, port);
     let port = view.policy().ingress_health_port;
     let health = publisher(port).map(|name| {
-        format!("nodes have no health URL, because service {name} publishes port {port}: change ingress-health-port")
+        format!("nodes have no health URL, because {name} publishes port {port}: change ingress-health-port")
     });
     let relay = publisher(RELAY_PORT).filter(|_| needs_relay(view)).map(|name| {
-        format!("port {RELAY_PORT}/tcp of service {name} is not open on nodes, because encrypted ingress uses it: publish another port")
+        format!("port {RELAY_PORT}/tcp of {name} is not open on nodes, because encrypted ingress uses it: publish another port")
     });
     health.into_iter().chain(relay).collect()
 }
 
 /// Returns the warnings about the ports that a selected node leaves to one of its containers.
 fn reserved_port_warnings(view: &View<'_>, wanted: &BTreeMap<NodeId, bool>) -> Vec<String> {
-    let ports: BTreeSet<_> = publishers(view).flat_map(|it| ports_of(it)).collect();
+    let ports: BTreeSet<_> = published_ports(view).collect();
     let warning = |port: PortId| {
         let protocol = routing::protocol_of(port);
-        let service = &view.cluster.services_at(protocol, port.number).next()?.name;
+        let holder = ingress_holder(view.cluster, None, protocol, port.number)?;
         let nodes = nodes_needing_port(view, protocol, port.number).into_iter();
         let nodes = view.node_names(nodes.filter(|it| wanted.get(it) == Some(&true)));
         (!nodes.is_empty()).then(|| {
-            format!("port {port} of service {service} is not open on {nodes}: a container publishes it there, even while stopped")
+            format!("port {port} of {holder} is not open on {nodes}: a container publishes it there, even while stopped")
         })
     };
     ports.into_iter().filter_map(warning).collect()
@@ -163,6 +162,18 @@ pub fn encryption_warnings(view: &View<'_>) -> Vec<String> {
         {
             let name = &service.name;
             warnings.push(format!("tasks of service {name} still accept unencrypted connections: run `docker service update --force {name}`"));
+        }
+    }
+    for (placement, _) in view.cluster.routed_containers() {
+        if routing::are_encrypted(view.cluster, placement.networks.iter().copied())
+            && placement
+                .backend_ports()
+                .any(|claim| claim.port.address.is_none())
+        {
+            warnings.push(format!(
+                "container {} still accepts unencrypted connections: recreate it",
+                placement.name
+            ));
         }
     }
     warnings

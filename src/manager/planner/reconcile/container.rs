@@ -585,6 +585,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
                 .map(|new| new.spec.name.clone())
                 .collect(),
             new_volumes,
+            ingress: None,
             replaces: None,
             create_spec_id: None,
             if_lost: Default::default(),

@@ -152,6 +152,7 @@ impl World {
             networks: networks.iter().copied().map(network).collect(),
             volumes: Vec::new(),
             new_volumes: Vec::<NewVolume>::new(),
+            ingress: None,
             replaces: None,
             create_spec_id: Some(BlobId::from_bytes([number; 32])),
             if_lost: Default::default(),
@@ -306,6 +307,7 @@ fn missing_or_stale_create_spec_is_fetched() {
     world.busy.clear();
     world.apply(Command::SetCreateSpec(NewCreateSpec {
         adopted_ports: Vec::new(),
+        adopted_ingress: None,
         request: request(1),
         create_spec_id: BlobId::from_bytes([2; 32]),
         outdated: world
@@ -830,6 +832,7 @@ fn a_stray_volume_is_removed_until_its_watch_expires() {
         networks: Vec::new(),
         volumes: vec!["data".to_owned()],
         new_volumes: Vec::new(),
+        ingress: None,
         replaces: None,
         create_spec_id: None,
         if_lost: Default::default(),

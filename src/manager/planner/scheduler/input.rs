@@ -3,6 +3,7 @@
 use api_compat::ApiVersion;
 use api_compat::containers::create::Create;
 use api_compat::containers::features::Feature;
+use api_compat::extensions::container_ingress::IngressRequest;
 use api_compat::extensions::policies::Policies;
 use api_compat::protocol::query::Query;
 use flotilla_model::{Caller, RequestId, Strategy};
@@ -18,6 +19,8 @@ pub struct CreateInput<'a> {
     pub wanted: &'a Create<'a>,
     /// The constraints and affinities of the request.
     pub policies: &'a Policies,
+    /// What its ingress labels ask for.
+    pub ingress: Option<&'a IngressRequest>,
     /// The strategy that chooses the node, or `None` for the cluster's.
     pub strategy: Option<Strategy>,
     /// Fields of the request that older engines do not know.
@@ -56,6 +59,7 @@ impl<'a> CreateInput<'a> {
             name: None,
             wanted,
             policies,
+            ingress: None,
             strategy: None,
             features: Vec::new(),
             pins: Vec::new(),

@@ -10,8 +10,8 @@ use api_compat::extensions::policies::Policies;
 use api_compat::images::reference::ImageRef;
 use flotilla_model::inventory::Ambiguous;
 use flotilla_model::{
-    BlobId, NodeId, OnNodeLoss, Owner, Platform, PortClaim, PortOrigin, PublishedPort, RequestId,
-    RescheduleInfo,
+    BlobId, ContainerIngress, NodeId, OnNodeLoss, Owner, Platform, PortClaim, PortOrigin,
+    PublishedPort, RequestId, RescheduleInfo,
 };
 use flotilla_state::{MOVES, Reservation};
 
@@ -20,10 +20,11 @@ use super::colocation::ProjectHints;
 use super::explain::recent_decisions::RecentDecisions;
 use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
-use super::ports::host::{Number, Publisher, Random, port_claims, waiting};
+use super::ports::host::{Number, Publisher, Random, waiting};
 use super::{CreateInput, Pin, Refusal, Request, Survival};
 use crate::access::ownership::check_uncontested;
-use crate::scheduler::ports::{host, ingress};
+use crate::routing::are_encrypted;
+use crate::scheduler::ports::{host, ingress, routed};
 use crate::scheduler::{self, affinities, pins};
 use crate::view::{Image, Joins, View};
 
@@ -51,6 +52,8 @@ pub struct Choice {
     pub ports: Vec<PortClaim>,
     /// The ports whose numbers the cluster chose.
     pub numbers: Vec<Number>,
+    /// The ports that the ingress opens for the container.
+    pub ingress: Option<Box<ContainerIngress>>,
     /// The cluster's networks that the container joins.
     pub joins: Joins,
     /// The reason why no node of the requested platform was chosen, if this node has another one.
@@ -76,6 +79,7 @@ impl Choice {
             claim: view.claim(wanted),
             generic: scheduler::generic_claim(view, &wanted.generic, self.node),
             ports: self.ports.clone(),
+            ingress: self.ingress.clone(),
             networks: self.joins.ids().into_iter().collect(),
             volumes: volumes.map(|one| one.name.to_string()).collect(),
             new_volumes: scheduler::new_volumes(view, wanted, self.node),
@@ -160,6 +164,15 @@ pub enum Unplaceable {
     Conflict(String),
 }
 
+impl Unplaceable {
+    /// Returns the error for an image that no node has.
+    pub fn no_image(image: &str) -> Self {
+        Self::NoImage {
+            image: with_tag(image.to_owned()),
+        }
+    }
+}
+
 impl Scheduler {
     /// Updates the cache. `observed` are the nodes with new observations since the last call.
     pub fn refresh(&mut self, view: &View<'_>, observed: BTreeSet<NodeId>) {
@@ -177,7 +190,11 @@ impl Scheduler {
         named: Option<(RequestId, &str)>,
         random: &Random<'_>,
     ) -> Result<Choice, Unplaceable> {
-        let ports = port_claims(input.wanted);
+        let ports = routed::node_claims(input);
+        let routing = routed::ingress_of(input);
+        if let Some(routing) = &routing {
+            routed::check(view, input, routing)?;
+        }
         let joins = view.joins(input.wanted);
         let replaced = view.replaced(input);
         let request = self.request(view, input, image, &joins, random)?;
@@ -227,9 +244,15 @@ impl Scheduler {
                         &mut ports,
                         random,
                     )?);
+                    if let Some(routing) = &routing {
+                        routed::add_backend_ports(
+                            view, routing, &joins, publisher, &mut ports, random,
+                        )?;
+                    }
                     return Ok(Choice {
                         node,
                         numbers,
+                        ingress: routing,
                         ports,
                         joins,
                         foreign: foreign.filter(|_| request.platform.is_none()),
@@ -244,9 +267,7 @@ impl Scheduler {
             }
         }
         Err(match refusal {
-            Some(Refusal::NoImage { image }) => Unplaceable::NoImage {
-                image: with_tag(image),
-            },
+            Some(Refusal::NoImage { image }) => Unplaceable::no_image(&image),
             Some(refusal) => match pins::colocation_advice(view, input.wanted) {
                 Some(advice) => Unplaceable::SplitDependencies { refusal, advice },
                 None => Unplaceable::NoNode(refusal),
@@ -272,6 +293,10 @@ impl Scheduler {
         let replaced = view.replaced(input);
         let affinities = &input.policies.affinities;
         let dependencies = pins::pins(view, input.wanted, joins)?;
+        let mut restrictions = input.pins.clone();
+        if input.ingress.is_some() && are_encrypted(view.cluster, joins.ids()) {
+            restrictions.extend(scheduler::backend_ports::relay_pin(view));
+        }
         Ok(Request {
             image_bytes: image.map_or(0, |image| image.size),
             tolerates_full_disk: input.tolerates_full_disk
@@ -279,7 +304,7 @@ impl Scheduler {
                 || dependencies.iter().any(|pin| pin.nodes.len() == 1),
             claim: view.claim(input.wanted),
             generic: view.cluster.tracked_resources(input.wanted.generic.clone()),
-            ports: port_claims(input.wanted)
+            ports: routed::node_claims(input)
                 .iter()
                 .map(|claim| claim.port)
                 .collect(),
@@ -287,7 +312,7 @@ impl Scheduler {
             can_transfer_image: true,
             platform: Platform::parse_requested(input.query.text("platform")),
             constraints: input.policies.constraints.clone(),
-            pins: [dependencies, input.pins.clone()].concat(),
+            pins: [dependencies, restrictions].concat(),
             affinities: affinities::near(
                 view,
                 input.caller.team.as_ref(),

@@ -10,8 +10,9 @@ use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{
-    NodeId, Placement, PortOrigin, Protocol, PublishedPort, Service, Slot, Task, TaskMove,
+    NodeId, Placement, PortOrigin, Protocol, PublishedPort, Service, Slot, Task, TaskMove, TeamName,
 };
+use flotilla_state::Cluster;
 use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
@@ -217,6 +218,30 @@ pub fn nodes_needing_port(view: &View<'_>, protocol: Protocol, number: u16) -> B
         .collect()
 }
 
+/// Describes a service or a routed container that has this ingress port, for a reader in this team.
+pub fn ingress_holder(
+    cluster: &Cluster,
+    reader: Option<&TeamName>,
+    protocol: Protocol,
+    number: u16,
+) -> Option<String> {
+    if let Some(service) = cluster.service_at(protocol, number) {
+        return Some(describe(
+            reader,
+            service.team.as_ref(),
+            "service",
+            &service.name,
+        ));
+    }
+    let (_, holder) = cluster.routed_at(protocol, number).next()?;
+    Some(describe(
+        reader,
+        holder.team.as_ref(),
+        "container",
+        &holder.name,
+    ))
+}
+
 fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
     let team = placement.team.as_ref();
     let mut ports = placement.ports.iter();
@@ -225,15 +250,12 @@ fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
             protocol, number, ..
         } = claim.port;
         let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
-        let Some(service) = view.cluster.service_at(protocol, number) else {
+        let Some(holder) = ingress_holder(view.cluster, team, protocol, number) else {
             let is_chosen_by_user = matches!(claim.origin, PortOrigin::Requested | PortOrigin::Waiting);
             return why_reserved(view.cluster, team, protocol, number).filter(|_| is_chosen_by_user);
         };
         (is_match && !placement.belongs_to_task()).then(|| {
-            format!(
-                "port {number}/{protocol} is already in use by {}, on all managers: publish another port",
-                describe(team, service.team.as_ref(), "service", &service.name)
-            )
+            format!("port {number}/{protocol} is already in use by {holder}, on all managers: publish another port")
         })
     })
 }

@@ -253,6 +253,7 @@ mod tests {
                         spec,
                         is_created: true,
                     }],
+                    ingress: None,
                     replaces: None,
                     create_spec_id: None,
                     if_lost: Default::default(),

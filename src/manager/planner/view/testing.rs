@@ -82,6 +82,7 @@ pub fn reservation(
             .map(|one| one.spec.name.clone())
             .collect(),
         new_volumes,
+        ingress: None,
         replaces: None,
         create_spec_id: None,
         if_lost: Default::default(),

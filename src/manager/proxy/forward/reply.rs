@@ -100,6 +100,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         },
         flotilla_control::Error::Refused(
             refusal @ (Refusal::IngressTaken { .. }
+            | Refusal::IngressTakenByContainer { .. }
             | Refusal::HostPortTaken { .. }
             | Refusal::NoPreviousSpec { .. }),
         ) => ApiError::bad_parameter(refusal.to_string()),

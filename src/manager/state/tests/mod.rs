@@ -83,6 +83,7 @@ fn reservation(number: u8, name: &str, on: u8) -> Reservation {
         ports: Vec::new(),
         networks: Vec::new(),
         volumes: Vec::new(),
+        ingress: None,
         replaces: None,
         new_volumes: Vec::new(),
         create_spec_id: None,

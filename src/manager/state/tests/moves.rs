@@ -35,6 +35,7 @@ fn create_spec_is_stale_until_it_covers_the_latest_change() {
     let set = |outdated: u64, number: u8| {
         Command::SetCreateSpec(NewCreateSpec {
             adopted_ports: Vec::new(),
+            adopted_ingress: None,
             request: request(1),
             create_spec_id: blob(number),
             outdated,

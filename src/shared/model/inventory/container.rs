@@ -171,8 +171,10 @@ pub struct Container {
     pub links: Box<[Box<str>]>,
     /// The ports of its node that it publishes while it runs.
     pub published: Box<[PublishedPort]>,
-    /// For a task: the service ports that route to it.
+    /// The ingress ports that route to it, if they have other numbers on its node.
     pub ingress: Option<Box<[Ingress]>>,
+    /// True if it was created with ingress labels, so that its placement decides how it is routed.
+    pub is_routed: bool,
     /// The service or other group with which it shares its published ports.
     pub entry: Option<Box<str>>,
     /// The networks of the cluster that it joins, running or not.
@@ -288,6 +290,10 @@ impl Container {
                 .filter(|_| !compose::is_hook(|name| head.label(name).is_some()))
                 .map(Into::into),
             ingress: ingress_label.map(|label| ingress(label, &head, raw, host)),
+            is_routed: ingress_label.is_some()
+                && head
+                    .label(labels::INGRESS_SPEC)
+                    .is_some_and(|spec| !spec.is_empty()),
             published: published(&head, host.address.as_deref()),
             networks: joined(&head, host),
             overlay_memberships: overlay_memberships(&head, host),

@@ -287,6 +287,7 @@ mod tests {
             networks: Vec::new(),
             volumes: Vec::new(),
             new_volumes: Vec::new(),
+            ingress: None,
             replaces: None,
             create_spec_id: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
             if_lost: RescheduleInfo::default(),

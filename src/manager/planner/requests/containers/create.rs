@@ -6,6 +6,7 @@ use api_compat::ApiVersion;
 use api_compat::containers::create::{Body, Create};
 use api_compat::containers::features::{self, Feature};
 use api_compat::containers::restart_policy::RestartPolicy;
+use api_compat::extensions::container_ingress::IngressRequest;
 use api_compat::extensions::internal_objects::clear_reserved;
 use api_compat::extensions::labels;
 use api_compat::extensions::policies::Policies;
@@ -21,6 +22,8 @@ use crate::view::{View, moves};
 pub struct CreateRequest<'a> {
     /// The parts of the body that affect placement.
     pub wanted: Create<'a>,
+    /// What its ingress labels ask for.
+    pub ingress: Option<IngressRequest>,
     policies: Policies,
     strategy: Option<Strategy>,
     features: Vec<Feature>,
@@ -30,7 +33,7 @@ pub struct CreateRequest<'a> {
 
 impl<'a> CreateRequest<'a> {
     /// Completes `wanted`, which was read from `body`, and takes the scheduling policies from `body`. `image_ports` are
-    /// the image's exposed ports if the container [uses them](uses_exposed_ports).
+    /// the image's exposed ports if the container [uses them](uses_exposed_ports), or its routes do.
     pub fn new(
         view: &View<'_>,
         body: &mut Body<'a>,
@@ -51,6 +54,7 @@ impl<'a> CreateRequest<'a> {
         let policies = Policies::take(body)?;
         let missing_bind = view.cluster.policy().missing_bind;
         Ok(Self {
+            ingress: IngressRequest::read(&wanted)?,
             wanted,
             strategy: strategy(&policies)?,
             policies,
@@ -63,6 +67,7 @@ impl<'a> CreateRequest<'a> {
     /// Returns the order, still without a name, a query or a body for the engine.
     pub fn input(&self, caller: Caller, request: RequestId) -> CreateInput<'_> {
         CreateInput {
+            ingress: self.ingress.as_ref(),
             strategy: self.strategy,
             features: self.features.clone(),
             paths_must_exist: self.paths_must_exist,

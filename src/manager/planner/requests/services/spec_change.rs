@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE, SOCKET};
+use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, SCHEDULE, SOCKET};
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::ingress_spec::IngressSpec;
@@ -13,14 +13,14 @@ use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_spec::TaskSpec;
 use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
-    ServicePort, TeamName, UpdateState, VersionedSpec, with_replicas,
+    ServicePort, TeamName, VersionedSpec, with_replicas,
 };
 use flotilla_state::{
     Cluster, DesiredService, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, ServiceChange,
 };
 
-use crate::access::conflicts::describe;
 use crate::requests::Error;
+use crate::routing::conflicts::WantedRoutes;
 use crate::scheduler::why_reserved;
 
 /// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
@@ -234,7 +234,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         }
     }
 
-    /// Marks the ports on which a service has routes. Fails if they conflict with another service's routes.
+    /// Marks the ports on which a service has routes. Fails if they conflict with other routes.
     fn with_routes(
         &self,
         mut ports: Vec<ServicePort>,
@@ -251,30 +251,36 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             .filter(|port| !entry.routes.is_empty() && may(port))
         {
             port.is_routed = true;
-            let all = self.cluster.services_at(port.protocol, port.published);
-            for other in all.filter(|other| other.name != name) {
-                check_shared(self.team, owner, port.published, entry, other)?;
+            let wanted = WantedRoutes {
+                reader: self.team,
+                owner,
+                port: port.published,
+                spec: entry,
+            };
+            if let Some(why) = wanted.conflict(self.cluster, |other| other.name != name, None) {
+                return Err(Error::Conflict(why));
             }
         }
         Ok(ports)
     }
 
-    /// Fails if another owner has taken a route of a service's previous spec.
+    /// Fails if another owner or a container has taken a route of a service's previous spec.
     fn check_former_routes(
         &self,
         service: &Service,
         previous: &VersionedSpec,
     ) -> Result<(), Error> {
         for port in previous.ports.iter().filter(|port| port.is_routed) {
-            let all = self.cluster.services_at(port.protocol, port.published);
-            for other in all.filter(|other| other.team != service.team) {
-                check_shared(
-                    self.team,
-                    service.team.as_ref(),
-                    port.published,
-                    &previous.entry(),
-                    other,
-                )?;
+            let wanted = WantedRoutes {
+                reader: self.team,
+                owner: service.team.as_ref(),
+                port: port.published,
+                spec: &previous.entry(),
+            };
+            if let Some(why) =
+                wanted.conflict(self.cluster, |other| other.team != service.team, None)
+            {
+                return Err(Error::Conflict(why));
             }
         }
         Ok(())
@@ -303,38 +309,6 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             ))
         })
     }
-}
-
-fn check_shared(
-    reader: Option<&TeamName>,
-    owner: Option<&TeamName>,
-    port: u16,
-    entry: &IngressSpec,
-    other: &Service,
-) -> Result<(), Error> {
-    let mut its = other.spec.entry();
-    // Another owner's update may still roll back by itself.
-    let is_updating = other
-        .update
-        .as_ref()
-        .is_some_and(|update| update.state == UpdateState::Updating);
-    if let Some(previous) = &other.previous
-        && is_updating
-        && other.team.as_ref() != owner
-    {
-        its.routes.extend(previous.entry().routes);
-    }
-    let holder = describe(reader, other.team.as_ref(), "service", &other.name);
-    let why = match entry.routes.iter().find(|route| its.routes.contains(route)) {
-        Some(route) => {
-            format!("the route {route} on port {port} is already in use by {holder}")
-        }
-        None if its.listen == entry.listen || its.routes.is_empty() => return Ok(()),
-        None => {
-            format!("port {port} is shared with {holder}, so both need the same {LISTEN}")
-        }
-    };
-    Err(Error::Conflict(why))
 }
 
 /// Classifies a new spec by its effect on the service's tasks.

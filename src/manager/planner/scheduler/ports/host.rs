@@ -143,7 +143,7 @@ pub(crate) fn free_number(
         let is_taken =
             |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == number;
         !taken.iter().any(is_taken)
-            && view.cluster.service_at(protocol, number).is_none()
+            && !view.cluster.is_ingress_port(protocol, number)
             && view
                 .cluster
                 .check_port_owner(team, protocol, number)
@@ -169,7 +169,14 @@ pub fn retained_port_numbers(wanted: &Create<'_>, ports: &[PortClaim]) -> Vec<Nu
         let claim = chosen.remove(chosen.iter().position(is_its)?);
         Some(claim.port.number)
     };
-    let mut kept = substitute_ports(wanted, ports, &mut take);
+    let is_routed = ports
+        .iter()
+        .any(|claim| claim.origin == PortOrigin::Backend);
+    let mut kept = if is_routed {
+        Vec::new()
+    } else {
+        substitute_ports(wanted, ports, &mut take)
+    };
     kept.extend(dynamic_ports(wanted).into_iter().filter_map(|binding| {
         Some(Number {
             key: binding.key.to_owned(),

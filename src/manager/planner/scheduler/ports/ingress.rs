@@ -263,6 +263,7 @@ mod tests {
             networks: Default::default(),
             volumes: Default::default(),
             new_volumes: Vec::new(),
+            ingress: None,
             replaces: None,
             create_spec_id: None,
             if_lost: Default::default(),

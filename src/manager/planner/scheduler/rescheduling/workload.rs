@@ -177,6 +177,13 @@ impl Scheduler {
             .cluster
             .node(node)
             .and_then(|node| node.engine.as_ref());
+        let mut pins = unmanaged_networks(view, placement, &spec.networks);
+        if placement
+            .backend_ports()
+            .any(|claim| claim.port.address.is_some())
+        {
+            pins.extend(crate::scheduler::backend_ports::relay_pin(view));
+        }
         Workload {
             name: placement.name.clone(),
             request: Request {
@@ -199,7 +206,7 @@ impl Scheduler {
                 },
                 platform: engine.map(|engine| engine.platform.clone()),
                 constraints: spec.policies.constraints.clone(),
-                pins: unmanaged_networks(view, placement, &spec.networks),
+                pins,
                 affinities: affinities::near(
                     view,
                     placement.team.as_ref(),

@@ -12,8 +12,10 @@ use flotilla_state::{Cluster, Reservation, TASK_PORTS};
 use jiff::SignedDuration;
 
 use crate::access::conflicts::describe;
-use crate::scheduler::{Random, Unplaceable};
+use crate::overlay::Program;
+use crate::scheduler::{Pin, Random, Unplaceable};
 use crate::view::View;
+use crate::view::overlay::program_obstacle;
 
 /// The numbers are the odd ones from here to 60999. Firewalls are open there because it is the end of the engines' range.
 /// Engines allocate from its start, and Linux gives even numbers to outgoing connections.
@@ -83,6 +85,19 @@ pub(super) fn assign(
     Ok(edited.finish())
 }
 
+/// Returns the restriction of encrypted backends to the nodes that can run a relay, unless all can.
+pub(crate) fn relay_pin(view: &View<'_>) -> Option<Pin> {
+    let nodes = || view.cluster.nodes().map(|node| node.id);
+    let has_relay = |node: &NodeId| {
+        let seen = view.inventory.node(*node);
+        seen.is_none_or(|seen| program_obstacle(view, seen, Program::Agents).is_none())
+    };
+    (!nodes().all(|node| has_relay(&node))).then(|| Pin {
+        nodes: nodes().filter(has_relay).collect(),
+        why: "encrypted ingress, which needs a relay on the node".to_owned(),
+    })
+}
+
 /// Returns why users cannot publish this number themselves.
 pub fn why_reserved(
     cluster: &Cluster,
@@ -91,6 +106,12 @@ pub fn why_reserved(
     number: u16,
 ) -> Option<String> {
     let owner = task_ports::owner(cluster, number).filter(|it| it.protocol == protocol)?;
+    if let Some(member) = cluster.member_of_group(owner.service) {
+        let holder = describe(reader, member.team.as_ref(), "container", &member.name);
+        return Some(format!(
+            "port {number}/{protocol} is reserved for the ingress to reach {holder}: publish another port"
+        ));
+    }
     let service = match cluster.service(owner.service) {
         Some(service) => describe(reader, service.team.as_ref(), "service", &service.name),
         None if is_forgotten(cluster, owner) && are_routes_current(cluster) => return None,
@@ -113,7 +134,7 @@ pub(crate) fn is_conflict(view: &View<'_>, task: &Task, error: &str) -> bool {
 }
 
 /// Returns the numbers that a service may take: those that never had an owner, and then those of removed services.
-fn available(
+pub(crate) fn available(
     view: &View<'_>,
     protocol: Protocol,
     random: &Random<'_>,
@@ -139,7 +160,7 @@ fn available(
 
 fn is_forgotten(cluster: &Cluster, owner: TaskPort) -> bool {
     let removed = task_ports::removed_at(cluster, owner.service);
-    cluster.service(owner.service).is_none()
+    !cluster.has_service_or_group(owner.service)
         && removed.is_none_or(|at| cluster.now().duration_since(at) > QUARANTINE)
 }
 
@@ -148,7 +169,7 @@ fn are_routes_current(cluster: &Cluster) -> bool {
     nodes.all(|node| node.is_ready() && cluster.now().duration_since(node.since) > QUARANTINE)
 }
 
-fn is_free_on(view: &View<'_>, node: NodeId, port: &PublishedPort) -> bool {
+pub(crate) fn is_free_on(view: &View<'_>, node: NodeId, port: &PublishedPort) -> bool {
     view.cluster.ports().holder_on(node, port).is_none()
         && view.inventory.publisher(&node, port).is_none()
 }
@@ -160,7 +181,7 @@ fn has_failed_with(view: &View<'_>, task: &Task, number: u16) -> bool {
     errors.any(|error| error.contains(&format!(":{number}")))
 }
 
-fn exhausted() -> String {
+pub(crate) fn exhausted() -> String {
     format!(
         "all {COUNT} host ports for tasks are reserved. Those of removed services are reused once all nodes have been \
          ready for {} minutes",

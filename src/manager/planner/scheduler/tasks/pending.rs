@@ -23,12 +23,10 @@ use flotilla_state::{Cluster, Reservation};
 use super::volumes::with_own_volumes;
 use crate::access::check_references;
 use crate::access::container::{Source, validate};
-use crate::overlay::Program;
 use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{backend_ports, ports, sockets};
 use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::sockets::role_of;
-use crate::view::overlay::program_obstacle;
 use crate::view::{Image, View, with_ingress_network, with_private_ports};
 
 const NEEDS_RESERVE: &str = "added by autoscaling and waiting for capacity: with it, the cluster would not survive the loss of a node";
@@ -342,16 +340,7 @@ impl Waiting {
             });
         }
         if self.spec.has_ingress_ports() && is_encrypted(view.cluster, &self.service) {
-            let has_relay = |node: &NodeId| {
-                let seen = view.inventory.node(*node);
-                seen.is_none_or(|it| program_obstacle(view, it, Program::Agents).is_none())
-            };
-            if !nodes().all(|node| has_relay(&node)) {
-                pins.push(Pin {
-                    nodes: nodes().filter(has_relay).collect(),
-                    why: "encrypted ingress, which needs a relay on the task's node".to_owned(),
-                });
-            }
+            pins.extend(backend_ports::relay_pin(view));
         }
         let most = placement.max_replicas_per_node;
         if most > 0 {

@@ -130,6 +130,7 @@ impl Fleet {
                     is_created: true,
                 })
                 .collect(),
+            ingress: None,
             replaces: None,
             create_spec_id: None,
             if_lost: RescheduleInfo {
@@ -202,6 +203,7 @@ impl Fleet {
                         networks: old.networks.clone(),
                         volumes: Vec::new(),
                         new_volumes: Vec::new(),
+                        ingress: None,
                         replaces: None,
                         create_spec_id: None,
                         if_lost: old.if_lost,

@@ -3,16 +3,16 @@
 use api_compat::ApiVersion;
 use api_compat::containers::create::{Body, check_name};
 use api_compat::extensions::original_request::Requested;
-use api_compat::extensions::{label_warnings, labels};
+use api_compat::extensions::{container_ingress, label_warnings, labels};
 use api_compat::json::edit::{Edit, quote};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::TeamName;
-use flotilla_planner::access::ownership;
+use flotilla_planner::access::{ingress, ownership};
 use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
 };
-use flotilla_planner::scheduler::{self, CreateInput};
+use flotilla_planner::scheduler::{self, CreateInput, Unplaceable};
 use flotilla_planner::sockets;
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
@@ -128,17 +128,37 @@ pub(crate) async fn read_create<'a>(
         // A volume that seems new may exist on a node that has not synced yet.
         proxy.fleet.until_listed().await;
     }
-    let ports = match uses_exposed_ports(&wanted) {
-        true => proxy.manager.images.exposed_by(&wanted.image).await,
-        false => Vec::new(),
+    let routes_to_exposed = container_ingress::needs_exposed_ports(&wanted);
+    if routes_to_exposed && proxy.manager.core.image(&wanted.image).is_none() {
+        // The client pulls the image after this error, and not after one about the port.
+        return Err(from_manager(Unplaceable::no_image(&wanted.image).into()));
+    }
+    let ports = if routes_to_exposed || uses_exposed_ports(&wanted) {
+        proxy.manager.images.exposed_by(&wanted.image).await
+    } else {
+        Vec::new()
     };
     let mut labelled = wanted.labels.iter();
     let project = labelled.find(|(label, _)| label == labels::COMPOSE_PROJECT);
     projects::check_single_project(proxy, team, project.map(|(_, project)| &**project))?;
     let is_single_node = proxy.fleet.only().is_some();
-    proxy
-        .manager
-        .view(|view| CreateRequest::new(view, body, wanted, ports, version, is_single_node))
+    proxy.manager.view(|view| {
+        let request = CreateRequest::new(view, body, wanted, ports, version, is_single_node)?;
+        if let Some((team, routed)) = team.zip(request.ingress.as_ref()) {
+            let team = view
+                .cluster
+                .team(team)
+                .map_err(|refusal| from_manager(flotilla_control::Error::Refused(refusal)))?;
+            ingress::check(
+                view,
+                team,
+                &routed.labels,
+                &routed.ports,
+                "HostConfig.PortBindings",
+            )?;
+        }
+        Ok(request)
+    })
 }
 
 fn with_warnings(body: &[u8], extra: &[String]) -> Result<Vec<u8>, ApiError> {

@@ -330,6 +330,7 @@ impl World {
             networks: Vec::new(),
             volumes: Vec::new(),
             new_volumes: Vec::new(),
+            ingress: None,
             replaces: None,
             create_spec_id: Some(BlobId::from_bytes([1; 32])),
             if_lost: RescheduleInfo::default(),

@@ -1,7 +1,11 @@
-//! Translates services and their tasks into the load balancer's configuration.
+//! Translates services and routed containers into the load balancer's configuration.
 //!
 //! **Invariant**: managers and nodes route alike, because both use these functions.
 
+pub(crate) mod conflicts;
+mod containers;
+
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
@@ -9,7 +13,9 @@ use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::ingress_spec::{self as spec, IngressSpec};
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::inventory::{Container, NodeInfo};
-use flotilla_model::{ContainerId, NodeId, Protocol, Scaling, Service, ServiceFile};
+use flotilla_model::{
+    ContainerId, NetworkId, NodeId, Protocol, Scaling, Service, ServiceFile, TeamName,
+};
 use flotilla_protocol::agent::{self, PublicKey};
 use flotilla_protocol::ingress::{
     self, Backend, BackendProtocol, CertificateName, Http, PortId, ProxyProtocol, Route, ShortId,
@@ -43,47 +49,70 @@ pub fn protocol_of(port: PortId) -> Protocol {
     }
 }
 
-/// Returns the routing of a port that services publish. `tasks_of` lists a service's running containers.
-pub fn service_port(
+/// A service or a group of containers behind a port.
+struct Site {
+    created: Timestamp,
+    listen: Option<IpAddr>,
+    routing: ingress::Service,
+}
+
+/// Returns the routing of an ingress port. `tasks_of` lists a service's running containers, and `find` returns an observed
+/// container.
+pub fn ingress_port(
     cluster: &Cluster,
     id: PortId,
     mut tasks_of: impl FnMut(&Service) -> Vec<Arc<Container>>,
+    find: impl Fn(ContainerId) -> Option<Arc<Container>>,
 ) -> Option<ingress::Port> {
-    let protocol = protocol_of(id);
-    let publishers = cluster.services_at(protocol, id.number);
-    let mut publishers: Vec<_> = publishers
-        .filter_map(|it| Some((it, it.ingress(protocol, id.number)?.0.entry())))
+    let services = cluster.services_at(protocol_of(id), id.number);
+    let mut sites: Vec<_> = services
+        .filter_map(|service| service_site(cluster, id, service, &tasks_of(service)))
+        .chain(containers::sites(cluster, id, &find))
         .collect();
-    publishers.sort_by_key(|(service, _)| service.created_at);
-    let (_, first) = publishers.first()?;
-    let (address, is_http) = (
-        first.listen,
-        protocol == Protocol::Tcp && first.is_http(id.number),
-    );
-    if !is_http {
-        publishers.truncate(1);
+    sites.sort_by_key(|site| site.created);
+    let oldest = sites.first()?;
+    let address = oldest.listen;
+    if oldest.routing.http.is_none() {
+        sites.truncate(1);
     }
-    let services = publishers.into_iter().map(|(service, spec)| {
-        let wakes = service
-            .spec
-            .autoscaled()
-            .is_some_and(Scaling::can_scale_to_zero);
-        let ready_by =
-            connections::startup_deadline(cluster, service.id).or(wakes.then_some(Timestamp::MAX));
-        let (tasks, is_encrypted) = (tasks_of(service), is_encrypted(cluster, service));
-        ingress::Service {
-            id: service.id.to_string(),
-            http: is_http.then(|| http(service, spec)),
-            backends: backends(cluster, &tasks, id, is_encrypted),
-            ready_by: ready_by.map(Timestamp::as_second),
-            wakes,
-        }
-    });
     Some(ingress::Port {
         id,
         address,
-        services: services.collect(),
+        services: sites.into_iter().map(|site| site.routing).collect(),
     })
+}
+
+fn service_site(
+    cluster: &Cluster,
+    id: PortId,
+    service: &Service,
+    tasks: &[Arc<Container>],
+) -> Option<Site> {
+    let spec = service.ingress(protocol_of(id), id.number)?.0.entry();
+    let wakes = service
+        .spec
+        .autoscaled()
+        .is_some_and(Scaling::can_scale_to_zero);
+    let ready_by =
+        connections::startup_deadline(cluster, service.id).or(wakes.then_some(Timestamp::MAX));
+    let has_https_port = service.spec.ingress(Protocol::Tcp, HTTPS).is_some();
+    Some(Site {
+        created: service.created_at,
+        listen: spec.listen,
+        routing: ingress::Service {
+            id: service.id.to_string(),
+            http: http(id, spec, service.team.as_ref(), has_https_port),
+            backends: backends(cluster, tasks, id, is_encrypted(cluster, service)),
+            ready_by: ready_by.map(Timestamp::as_second),
+            wakes,
+        },
+    })
+}
+
+/// Returns true if the ingress must reach a container in these networks over encrypted connections.
+pub fn are_encrypted(cluster: &Cluster, networks: impl IntoIterator<Item = NetworkId>) -> bool {
+    let mut networks = networks.into_iter().filter_map(|id| cluster.network(id));
+    cluster.policy().encryption || networks.any(|network| network.is_encrypted())
 }
 
 /// Returns true if the ingress must reach the service's tasks over encrypted connections.
@@ -189,17 +218,28 @@ fn task(
 fn proxy_protocol(cluster: &Cluster, container: ContainerId) -> Option<ProxyProtocol> {
     let text = cluster.spec_of(connections::task_in(cluster, container)?);
     let text = text.filter(|text| text.contains(labels::PROXY_PROTOCOL))?;
-    Some(
-        match ServiceSpec::parse(text).ok()?.entry().proxy_protocol? {
-            spec::ProxyProtocol::V1 => ProxyProtocol::V1,
-            spec::ProxyProtocol::V2 => ProxyProtocol::V2,
-        },
-    )
+    proxy_protocol_of(&ServiceSpec::parse(text).ok()?.entry())
 }
 
-fn http(service: &Service, spec: IngressSpec) -> Http {
-    Http {
-        has_https_port: service.spec.ingress(Protocol::Tcp, HTTPS).is_some() && spec.is_http(HTTPS),
+fn proxy_protocol_of(spec: &IngressSpec) -> Option<ProxyProtocol> {
+    Some(match spec.proxy_protocol? {
+        spec::ProxyProtocol::V1 => ProxyProtocol::V1,
+        spec::ProxyProtocol::V2 => ProxyProtocol::V2,
+    })
+}
+
+/// Returns the settings of a port, if it is in HTTP mode.
+fn http(
+    id: PortId,
+    spec: IngressSpec,
+    team: Option<&TeamName>,
+    has_https_port: bool,
+) -> Option<Http> {
+    if id.protocol != ingress::Protocol::Tcp || !spec.is_http(id.number) {
+        return None;
+    }
+    Some(Http {
+        has_https_port: has_https_port && spec.is_http(HTTPS),
         trusted_proxies: spec.trusted_proxies().to_vec(),
         routes: spec
             .routes
@@ -207,7 +247,7 @@ fn http(service: &Service, spec: IngressSpec) -> Http {
             .map(|spec::Route { host, path }| Route { host, path })
             .collect(),
         tls: spec.tls.map(|tls| match tls {
-            spec::Tls::Secret(name) => Tls::Secret(match &service.team {
+            spec::Tls::Secret(name) => Tls::Secret(match team {
                 Some(team) => format!("{team}{TEAM_SEPARATOR}{name}"),
                 None => name,
             }),
@@ -217,5 +257,5 @@ fn http(service: &Service, spec: IngressSpec) -> Http {
             spec::BackendProtocol::Http1 => BackendProtocol::Http1,
             spec::BackendProtocol::Http2 => BackendProtocol::Http2,
         }),
-    }
+    })
 }
