@@ -204,6 +204,7 @@ fn reservation(number: u64) -> Reservation {
         new_volumes: Vec::new(),
         ingress: None,
         replaces: None,
+        deploy: None,
         create_spec_id: None,
         if_lost: Default::default(),
         team: None,

@@ -2,7 +2,6 @@
 //!
 //! Source: Compose 5.5 `pkg/api/labels.go` and `pkg/compose/pre_start.go`.
 
-use crate::containers::create::Create;
 use crate::extensions::labels::{COMPOSE_ONE_OFF, COMPOSE_PROJECT};
 use crate::json::view::View;
 
@@ -18,10 +17,9 @@ pub fn is_hook(has_label: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Returns true for a container of `docker compose run` or of a hook. It has its service's labels, but serves no clients.
-pub fn is_one_off(wanted: &Create<'_>) -> bool {
-    let one_off = wanted.label(COMPOSE_ONE_OFF);
-    one_off.is_some_and(|value| value.eq_ignore_ascii_case("true"))
-        || is_hook(|name| wanted.label(name).is_some())
+pub fn is_one_off<T: AsRef<str>>(label: impl Fn(&str) -> Option<T>) -> bool {
+    label(COMPOSE_ONE_OFF).is_some_and(|value| value.as_ref().eq_ignore_ascii_case("true"))
+        || is_hook(|name| label(name).is_some())
 }
 
 /// Returns true if responses show [`ENGINE`] on this container.

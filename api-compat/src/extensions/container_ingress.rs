@@ -12,10 +12,11 @@ use crate::containers::compose;
 use crate::containers::create::{Body, Create, HostPort, PortChoice, exposed_ports};
 use crate::containers::recreate::put;
 use crate::extensions::labels::{DRAIN, HTTP, PORT, ROUTE, TLS};
+use crate::extensions::update_order;
 use crate::json::view::View;
 use crate::protocol::error::ApiError;
 use crate::swarm::ingress_spec::{self, IngressSpec};
-use crate::swarm::service_spec::{PortConfig, PublishMode};
+use crate::swarm::service_spec::{PortConfig, PublishMode, UpdateOrder};
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -82,7 +83,19 @@ impl IngressRequest {
 /// Returns true if the container asks the ingress to open its ports.
 pub fn is_requested(wanted: &Create<'_>) -> bool {
     let has_label = wanted.labels.iter().any(|(name, _)| is_label(name));
-    has_label && !compose::is_one_off(wanted)
+    // Two containers cannot have one host port, but they can share an ingress port.
+    let shares_ports = || {
+        wanted
+            .host_ports
+            .iter()
+            .any(|binding| ingress_port(binding).is_some())
+            && wanted.network_mode.can_publish()
+            && matches!(
+                update_order::read(wanted),
+                Ok(Some(UpdateOrder::StartFirst))
+            )
+    };
+    (has_label || shares_ports()) && !compose::is_one_off(|name| wanted.label(name))
 }
 
 /// Returns true if the container's routes lead to its only exposed port, because it names and publishes none.

@@ -23,7 +23,8 @@ const HOST_CONFIG_FIELDS: &str = "Annotations AutoRemove Binds BlkioDeviceReadBp
     Privileged PublishAllPorts ReadonlyPaths ReadonlyRootfs RestartPolicy Runtime SecurityOpt ShmSize StorageOpt Sysctls \
     Tmpfs UTSMode Ulimits UsernsMode VolumeDriver VolumesFrom";
 /// The labels that are read from a create request, before the engine adds those of the image.
-const READ_AT_CREATE: [&str; 9] = [
+const READ_AT_CREATE: [&str; 10] = [
+    labels::UPDATE,
     labels::HTTP,
     labels::ROUTE,
     labels::PORT,
@@ -60,6 +61,12 @@ pub fn of_container(request: &Create<'_>, image: Option<View<'_>>) -> Vec<String
             "the label {} has no effect on a container without replicas: give them all the same label {}",
             labels::MIN_AVAILABLE,
             labels::ENTRY
+        ));
+    }
+    if label(labels::UPDATE).is_some() && label(labels::COMPOSE_SERVICE).is_none() {
+        warnings.push(format!(
+            "the label {} applies only when Compose replaces a container",
+            labels::UPDATE
         ));
     }
     let image_labels = image.and_then(|image| image.get("Labels"));

@@ -74,6 +74,8 @@ pub const AFFINITY: &str = "com.flotilla.affinity";
 pub const STRATEGY: &str = "com.flotilla.strategy";
 /// Containers with the same value are load-balanced behind the same published ports.
 pub const ENTRY: &str = "com.flotilla.entry";
+/// The order in which Compose replaces the containers of a service: `start-first` or `stop-first`.
+pub const UPDATE: &str = "com.flotilla.update";
 /// The container's policy for node failure: `move` or `hold`.
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
 /// The minimum number of replicas that must keep running while nodes are drained.
@@ -148,6 +150,8 @@ pub const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 pub const COMPOSE_IMAGE: &str = "com.docker.compose.image";
 /// The service of a container, as Compose names it.
 pub const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+/// The services that a container's service depends on, such as `db:service_healthy:false`, separated by commas.
+pub const COMPOSE_DEPENDS_ON: &str = "com.docker.compose.depends_on";
 /// The project directory on the client's machine.
 pub const COMPOSE_DIRECTORY: &str = "com.docker.compose.project.working_dir";
 /// The project's Compose files on the client's machine, separated by commas.
@@ -213,11 +217,12 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 17] = [
+const CONTAINER_LABELS: [&str; 18] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
     ENTRY,
+    UPDATE,
     ON_NODE_LOSS,
     MIN_AVAILABLE,
     EXCLUSIVE,
@@ -312,6 +317,7 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
     }
     let reason = match (label, belongs_on(label), closest(label, SERVICE_LABELS)) {
         (CONSTRAINT, ..) => "use --constraint, or deploy.placement in a stack file".to_owned(),
+        (UPDATE, ..) => "use --update-order, or deploy.update_config in a stack file".to_owned(),
         (_, None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         _ => format!(
             "valid service labels are {}, {RESOURCE}",

@@ -13,4 +13,5 @@ pub mod labels;
 pub mod original_request;
 pub mod policies;
 pub mod scoped_socket;
+pub mod update_order;
 pub mod values;

@@ -25,6 +25,7 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("engine-grace", |from| &from.engine_grace),
     ("outage-grace", |from| &from.outage_grace),
     ("keep-replaced", |from| &from.keep_replaced),
+    ("update-order", |from| &from.update_order),
     ("node-timeout", |from| &from.node_timeout),
     ("overlay-pool", |from| &from.overlay_pool),
     ("default-network-driver", |from| {

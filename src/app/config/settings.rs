@@ -285,6 +285,14 @@ pub struct Settings {
     #[serde(deserialize_with = "text")]
     pub keep_replaced: Option<String>,
 
+    /// How `docker compose up` replaces containers: `stop-first` or `start-first` [default: stop-first]
+    ///
+    /// With `start-first`, the old containers serve until the new ones are healthy, and a failed update is rolled back. The
+    /// label `com.flotilla.update` takes precedence.
+    #[arg(long, value_name = "ORDER")]
+    #[serde(deserialize_with = "text")]
+    pub update_order: Option<String>,
+
     /// Rebalance containers according to the placement strategy: `off` or `auto` [default: off]
     ///
     /// `auto` moves a few containers at a time, like `flotilla rebalance`. With `off`, `docker info` warns when
@@ -448,6 +456,7 @@ impl Settings {
             engine_grace: one("engine-grace"),
             outage_grace: one("outage-grace"),
             keep_replaced: one("keep-replaced"),
+            update_order: one("update-order"),
             rebalance: one("rebalance"),
             cluster_name: one("cluster-name"),
             log: one("log"),

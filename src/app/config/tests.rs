@@ -149,6 +149,7 @@ fn every_flag_is_a_variable_and_a_key() {
             "ingress-health-port" => "4800",
             "encryption" => "on",
             "unlisted-users" => "refuse",
+            "update-order" => "start-first",
             "key-rotation" => "1h",
             "overlay-pool" => "10.64.0.0/12",
             "default-network-driver" => "overlay",

@@ -20,6 +20,7 @@
 //! | `autoscaling/` | [`Autoscaler`] | replica counts |
 //! | `agents/` | [`Agents`] | the ingress, the tunnel, the keeper and the socket agent on nodes |
 //! | `rescheduling/` | [`Rescheduler`] | rescheduling from lost nodes, drains, rebalancing and volume moves |
+//! | `deploys/` | [`Deploys`] | updates of Compose services without downtime |
 //! | `protection/` | [`Protector`] | backups, standby copies and failover of volumes |
 //!
 //! **Invariant**: a reservation is committed before any request to create, rename or start its container is sent.
@@ -29,6 +30,7 @@ mod autoscaling;
 mod background;
 mod cleanup;
 mod containers;
+mod deploys;
 mod disks;
 mod engine_calls;
 mod error;
@@ -58,6 +60,7 @@ pub use crate::containers::Containers;
 pub use crate::containers::create::Created;
 pub use crate::containers::create_spec::{CreateSpec, Error as CreateSpecError};
 pub use crate::containers::ports::PORTS_PATH;
+pub use crate::deploys::Deploys;
 pub use crate::disks::Disks;
 pub use crate::files::Files;
 pub use crate::images::Images;

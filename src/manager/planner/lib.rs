@@ -8,6 +8,7 @@ pub mod agents;
 pub mod alerts;
 pub mod autoscaling;
 pub mod clocks;
+pub mod deploys;
 pub mod disks;
 pub mod files;
 pub mod graphs;

@@ -6,7 +6,7 @@ use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
-    files, images, managers, monitoring, moves, nodes, placements, port_owners, promotion,
+    deploys, files, images, managers, monitoring, moves, nodes, placements, port_owners, promotion,
     protection, replaced, restarts, rotation, services, stray_volumes, superseded, tasks, teams,
     uploads, volume_holds, volume_moves, volumes,
 };
@@ -190,6 +190,8 @@ impl Cluster {
                 request,
                 anonymous_volumes,
             } => moves::started(self, request, anonymous_volumes),
+            Command::StepDeploy { request, step } => deploys::step(self, request, step),
+            Command::UnprotectRestored { service } => Ok(deploys::unprotect(self, &service)),
             Command::Restart { request, run, step } => restarts::restart(self, request, run, step),
             Command::InvalidateCreateSpec { request, leaves } => {
                 moves::invalidate_create_spec(self, request, leaves)

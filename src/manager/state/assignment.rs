@@ -164,6 +164,8 @@ impl Cluster {
 fn bound_to_owner(placement: &Placement) -> Option<&'static str> {
     if placement.if_lost.socket.is_some() {
         Some("its Docker socket has its owner's rights. Remove it, and let the new owner create it")
+    } else if placement.deploy.is_some() {
+        Some("it is part of a deploy in progress: try again")
     } else if placement.if_lost.has_files {
         Some("it has files that its owner has uploaded. Remove it, and let the new owner create it")
     } else {

@@ -216,6 +216,7 @@ fn restore_original(cluster: &mut Cluster, original: &Placement, replacement: &P
     cluster.put(Placement {
         past,
         successor: None,
+        deploy: replacement.deploy.clone(),
         ..original.clone()
     });
 }

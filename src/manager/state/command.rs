@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::containers::restart_policy::RestartPolicy;
+use flotilla_model::deploy::{ComposeService, NewSuccessor};
 use flotilla_model::files::Origin;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
@@ -20,10 +21,10 @@ use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
 use crate::{
-    ACCESS, AGENTS, AuditMark, Authority, DEPLOYS, DeferredJob, DesiredService, KEY_ROTATION,
-    MONITORING, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION, RestartStep,
-    SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS, TIME_CHANGES,
-    TLS_FILES, TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
+    ACCESS, AGENTS, AuditMark, Authority, DEPLOYS, DeferredJob, DeployStep, DesiredService,
+    KEY_ROTATION, MONITORING, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION,
+    RestartStep, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS,
+    TIME_CHANGES, TLS_FILES, TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -618,6 +619,18 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         spec: Option<VolumeSpec>,
     },
+    /// Advances a deploy.
+    StepDeploy {
+        /// A placement that takes part in it.
+        request: RequestId,
+        /// The step.
+        step: DeployStep,
+    },
+    /// Ends the protection of the containers that a failed deploy has restored.
+    UnprotectRestored {
+        /// Their service.
+        service: ComposeService,
+    },
     /// Enables swarm mode, or changes the swarm's spec.
     SetSwarm {
         /// The spec as the client sent it.
@@ -728,7 +741,9 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
-            Self::Reserve(new) if new.ingress.is_some() => DEPLOYS,
+            Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
+            Self::StepDeploy { .. } | Self::UnprotectRestored { .. } => DEPLOYS,
+            Self::SetPolicy(policy) if policy.updates_start_first => DEPLOYS,
             Self::SetCreateSpec(new) if new.adopted_ingress.is_some() => DEPLOYS,
             Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
             Self::StepTeam { step } if step.needs_owners() => OWNERS,
@@ -853,6 +868,9 @@ pub struct Reservation {
     /// The placement that this one replaces. While that one holds resources on the same node, this one holds none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<RequestId>,
+    /// The deploy that the container joins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy: Option<Box<NewSuccessor>>,
     /// The encrypted body of the create request.
     #[serde(rename = "recipe")]
     pub create_spec_id: Option<BlobId>,

@@ -24,12 +24,13 @@ impl Cluster {
         self.node(node).is_none_or(|node| node.expects_shutdown())
     }
 
-    /// Returns true if connections may be routed to the container: it is standalone, or its task is live.
+    /// Returns true if connections may be routed to the container: its task is live, or it is standalone and no deploy
+    /// withholds it.
     pub fn accepts_connections(&self, container: ContainerId) -> bool {
         let is_plain = |placement: &Placement| placement.owner == Owner::Plain;
         let is_standalone = self
             .placement_of(container)
-            .is_some_and(|known| is_plain(known));
+            .is_some_and(|known| is_plain(known) && !known.is_withheld());
         is_standalone || task_in(self, container).is_some_and(Task::is_live)
     }
 }

@@ -55,6 +55,8 @@ pub(super) struct Index {
     pub(super) ports: PortTable,
     pub(super) port_owners: PortOwners,
     pub(super) routed: RoutedContainers,
+    /// The placements that take part in a deploy, by Compose project.
+    pub(super) deploys: OrdSet<(String, RequestId)>,
     by_node: OrdSet<(NodeId, RequestId)>,
     /// Placements whose containers do not exist yet.
     pub(super) unbound: OrdSet<RequestId>,
@@ -223,6 +225,7 @@ impl Index {
         }
         self.ports.add(placement);
         self.routed.add(placement);
+        self.deploys.extend(deploy_entry(placement));
         self.port_owners.add_placement(placement);
         self.count_for_team(placement, Resources::saturating_add);
     }
@@ -319,6 +322,9 @@ impl Index {
         }
         self.ports.remove(placement);
         self.routed.remove(placement);
+        if let Some(entry) = deploy_entry(placement) {
+            self.deploys.remove(&entry);
+        }
         self.port_owners.remove_placement(placement);
         self.count_for_team(placement, Resources::saturating_sub);
     }
@@ -526,6 +532,13 @@ fn tag_entry(service: &Service) -> Option<(String, ServiceId)> {
 /// Returns a service's entry in the index of certificates, if its label names a secret.
 fn certificate_entry(service: &Service) -> Option<(String, ServiceId)> {
     Some((service.spec.certificate_secret()?, service.id))
+}
+
+fn deploy_entry(placement: &Placement) -> Option<(String, RequestId)> {
+    Some((
+        placement.deploy.as_ref()?.service.project.clone(),
+        placement.request,
+    ))
 }
 
 fn group_of(volume: &Volume) -> Option<&String> {

@@ -19,6 +19,7 @@ pub mod changes;
 mod command;
 pub mod connections;
 pub mod deferred;
+mod deploys;
 mod envelope;
 mod files;
 mod format1;
@@ -67,6 +68,7 @@ mod volumes;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
+use flotilla_model::deploy::FailedDeploy;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
@@ -87,6 +89,7 @@ pub use command::{
     Command, ImageRemoval, Keep, Move, MoveReason, NewCreateSpec, NewVolume, Reservation, Settings,
 };
 pub use deferred::DeferredJob;
+pub use deploys::{DeployStep, Participant};
 pub use envelope::{
     ACCESS, AGENTS, BadEnvelope, DEPLOYS, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION,
     MONITORING, MOVES, NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, SAFE_MOVES, SAFE_UPDATES,
@@ -154,6 +157,8 @@ pub struct Cluster {
     pairings_since_recovery: OrdSet<u64>,
     /// Rescheduled containers that their former nodes keep.
     replaced: OrdMap<(NodeId, RequestId), Replaced>,
+    /// The last deploys that were rolled back, oldest first.
+    failed_deploys: Arc<Vec<FailedDeploy>>,
     /// Volumes that engines may have created for creates that were abandoned.
     watched_volumes: OrdMap<(NodeId, String), VolumeWatch>,
     /// Engines that an operator removed, by endpoint. The configuration alone does not add them again.

@@ -59,6 +59,7 @@ impl Reservation {
             volumes: replaced.volumes.clone(),
             new_volumes: new_volumes.collect(),
             replaces: None,
+            deploy: None,
             create_spec_id: Some(create_spec_id),
             if_lost: replaced.if_lost,
             team: replaced.team.clone(),
@@ -316,6 +317,7 @@ fn reserve_replacement(
     );
     let mut placement = placements::expect_placement(cluster, request)?.clone();
     placement.generation = replaced.generation.saturating_add(1);
+    placement.deploy.clone_from(&replaced.deploy);
     placement.past.clone_from(&replaced.past);
     placement.past.extend(replaced.container);
     let too_many = placement.past.len().saturating_sub(MAX_PAST_IDS);

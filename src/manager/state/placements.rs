@@ -13,8 +13,8 @@ use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 use crate::{
-    Cluster, DeferredJob, OWNERS, deferred, moves, networks, nodes, replaced, routed_containers,
-    stray_volumes, teams, volumes,
+    Cluster, DeferredJob, OWNERS, deferred, deploys, moves, networks, nodes, replaced,
+    routed_containers, stray_volumes, teams, volumes,
 };
 
 pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result<Change, Refusal> {
@@ -33,6 +33,17 @@ pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result
     check_reservation(cluster, &reservation)?;
     check_chosen_unique(cluster, request, &reservation.ports)?;
     check_ports_free(cluster, reservation.node, request, reservation.ports.iter())?;
+    let deploy = reservation.deploy.clone();
+    let change = hold_if_it_fits(cluster, reservation)?;
+    if let Some(new) = deploy {
+        deploys::join(cluster, request, &new);
+    }
+    Ok(change)
+}
+
+/// Adds a placement, unless its node or its team lacks the resources.
+fn hold_if_it_fits(cluster: &mut Cluster, reservation: Reservation) -> Result<Change, Refusal> {
+    let request = reservation.request;
     let Some(predecessor) = predecessor(cluster, &reservation).cloned() else {
         cluster.check_quota(reservation.team.as_ref(), reservation.claim)?;
         check_capacity(cluster, reservation.node, reservation.claim)?;
@@ -416,6 +427,7 @@ pub(super) fn hold(
         aliases: BTreeMap::new(),
         volumes,
         successor: None,
+        deploy: None,
         create_spec_id,
         create_spec_outdated: 0,
         disconnected_from: Vec::new(),

@@ -16,6 +16,8 @@ use crate::restarts::exclusive_conflict_message;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
+    /// The record of a failed deploy changed.
+    Deploy,
     /// The cluster exists.
     #[serde(rename = "founded")]
     Initialised(ClusterId),
@@ -565,6 +567,12 @@ pub enum Refusal {
         name: String,
         /// That service.
         service: ServiceId,
+    },
+    /// A step of a deploy was decided on an earlier state.
+    #[error("the deploy of container {name} has changed or ended meanwhile: try again")]
+    DeployChanged {
+        /// The name of the container.
+        name: String,
     },
     /// A container with ingress labels uses the port.
     #[error(

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_model::deploy::FailedDeploy;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::{
     BackupRepository, BlobId, ClientCertificate, Digest, FileId, ManagerId, Network, NetworkId,
@@ -62,6 +63,8 @@ struct SnapshotRef<'a> {
     pairings_since_recovery: Vec<&'a u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<&'a Replaced>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    failed_deploys: &'a [FailedDeploy],
     #[serde(skip_serializing_if = "Vec::is_empty")]
     watched_volumes: Vec<(&'a (NodeId, String), &'a VolumeWatch)>,
     retired: BTreeMap<&'a str, &'a Retired>,
@@ -122,6 +125,8 @@ struct Snapshot {
     pairings_since_recovery: Vec<u64>,
     #[serde(default)]
     replaced: Vec<Replaced>,
+    #[serde(default)]
+    failed_deploys: Vec<FailedDeploy>,
     #[serde(default)]
     watched_volumes: Vec<((NodeId, String), VolumeWatch)>,
     retired: BTreeMap<String, Retired>,
@@ -244,6 +249,7 @@ impl Cluster {
                 .into_iter()
                 .map(|one| ((one.node, one.request), one))
                 .collect(),
+            failed_deploys: Arc::new(read.failed_deploys),
             watched_volumes: read.watched_volumes.into_iter().collect(),
             retired: read.retired.into_iter().collect(),
             tombstones: Tombstones::restored(read.tombstones),
@@ -322,6 +328,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         recovered_volumes: cluster.recovered_volumes.as_ref().map(Vec::from_iter),
         pairings_since_recovery: cluster.pairings_since_recovery.iter().collect(),
         replaced: cluster.replaced.values().collect(),
+        failed_deploys: &cluster.failed_deploys,
         watched_volumes: cluster.watched_volumes.iter().collect(),
         retired: cluster
             .retired

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use flotilla_model::deploy::Role;
 use flotilla_model::{Network, Node, Placement, Service, Task, Volume};
 use jiff::{SignedDuration, Timestamp};
 
@@ -84,6 +85,25 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
             .chain(&mut restarts.due)
             .for_each(shift);
         cluster.put(placement);
+    }
+    for (_, request) in &before.index.deploys {
+        if let Some(mut placement) = cluster
+            .placement(*request)
+            .map(|stored| Placement::clone(stored))
+            && let Some(member) = &mut placement.deploy
+        {
+            shift(&mut member.updated);
+            if let Role::Successor {
+                running_since: Some(since),
+            } = &mut member.role
+            {
+                shift(since);
+            }
+            cluster.put(placement);
+        }
+    }
+    for failure in Arc::make_mut(&mut cluster.failed_deploys) {
+        shift(&mut failure.at);
     }
     cluster.tombstones.postpone(by);
     edit_all(&mut cluster.volume_moves, |it| {

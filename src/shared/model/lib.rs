@@ -5,6 +5,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 pub mod admin_api;
+pub mod deploy;
 pub mod disk;
 pub mod encryption;
 pub mod files;

@@ -6,6 +6,7 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::deploy::Member;
 use crate::generic::Counts;
 use crate::{
     BlobId, ContainerId, ContainerIngress, NetworkId, NodeId, OnNodeLoss, PortClaim, PortOrigin,
@@ -69,6 +70,9 @@ pub struct Placement {
     /// The placement that replaces this one and takes over its resources when it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<RequestId>,
+    /// Its part in a deploy, while that is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy: Option<Box<Member>>,
     /// The encrypted create spec, for recreating the container on another node.
     #[serde(rename = "recipe")]
     pub create_spec_id: Option<BlobId>,
@@ -154,6 +158,11 @@ impl Placement {
         let original = self.original.as_ref();
         let of_original = original.and_then(|original| original.placement.create_spec_id);
         self.create_spec_id.into_iter().chain(of_original)
+    }
+
+    /// Returns true if a deploy keeps clients away from the container.
+    pub fn is_withheld(&self) -> bool {
+        self.deploy.as_ref().is_some_and(|member| !member.serves())
     }
 
     /// Returns the ID of its ingress group, if it has ingress labels.

@@ -62,6 +62,9 @@ pub struct Policy {
     /// Whether the managers' local sockets refuse accounts that are not users, instead of taking them for admins.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_unlisted_users: bool,
+    /// Whether Compose's new containers start before the old ones stop, unless they have a label for that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub updates_start_first: bool,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
@@ -94,6 +97,7 @@ impl Default for Policy {
             ingress_health_port: HEALTH_PORT,
             encryption: false,
             refuses_unlisted_users: false,
+            updates_start_first: false,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
         }

@@ -26,7 +26,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 34] = [
+pub const KEYS: [&str; 35] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -40,6 +40,7 @@ pub const KEYS: [&str; 34] = [
     "engine-grace",
     "outage-grace",
     "keep-replaced",
+    "update-order",
     "node-timeout",
     "overlay-pool",
     "default-network-driver",
@@ -156,6 +157,10 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "engine-grace" => policy.engine_grace = read_duration(text)?,
         "outage-grace" => policy.outage_grace = read_duration(text)?,
         "keep-replaced" => policy.keep_replaced = read_duration(text)?,
+        "update-order" => {
+            policy.updates_start_first =
+                keyword(text, &[("stop-first", false), ("start-first", true)])?;
+        }
         "node-timeout" => policy.node_timeout = node_timeout(text)?,
         "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
@@ -208,6 +213,8 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         "engine-grace" => humantime::format_duration(policy.engine_grace).to_string(),
         "outage-grace" => humantime::format_duration(policy.outage_grace).to_string(),
         "keep-replaced" => humantime::format_duration(policy.keep_replaced).to_string(),
+        "update-order" if policy.updates_start_first => "start-first".to_owned(),
+        "update-order" => "stop-first".to_owned(),
         "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
         "overlay-pool" => policy.overlay_pool.to_string(),
         "default-network-driver" => match policy.default_network_driver {
@@ -411,6 +418,7 @@ mod tests {
             ("engine-grace", "1m 30s"),
             ("outage-grace", "1h"),
             ("keep-replaced", "0"),
+            ("update-order", "Start_First"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
             ("service-hostconfig", "resources"),

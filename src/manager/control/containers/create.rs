@@ -24,6 +24,7 @@ use flotilla_model::inventory::Details;
 use flotilla_model::{
     BlobId, Caller, ContainerId, ContainerIngress, NodeId, NodeName, PortClaim, RequestId, Team,
 };
+use flotilla_planner::deploys::Placed;
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
 };
@@ -204,11 +205,14 @@ impl Containers {
         let (request, name) = named;
         let spec = self.encrypted_spec(input, image, request);
         self.core.schedule_on(term, cluster, |scheduler, view| {
-            let (choice, warning) = self.core.with_random(|random| {
-                scheduler.place_with_headroom(view, input, image, not_on, named, random)
-            })?;
             let blob = spec.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
-            let mut reservation = choice.reservation(view, input, named, blob);
+            let Placed {
+                choice,
+                mut reservation,
+                warning,
+            } = self.core.with_random(|random| {
+                scheduler.place_for_client(view, input, image, not_on, named, blob, random)
+            })?;
             self.volumes.discount_listed(&mut reservation);
             let pending = PendingContainer::new(input, name, choice.node);
             scheduler.pending.add(request, pending);

@@ -28,8 +28,8 @@ use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::rescheduling::rebalance::AutoRebalance;
 use crate::rescheduling::volume_moves::collection::HelperCollection;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Disks, Images, LocalIngress, Networks, Nodes, Protector,
-    Rescheduler, Services, StateSource, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Deploys, Disks, Images, LocalIngress, Networks, Nodes,
+    Protector, Rescheduler, Services, StateSource, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.
@@ -63,6 +63,8 @@ pub struct Manager {
     pub agents: Arc<Agents>,
     /// Moves containers and volumes to other nodes.
     pub rescheduler: Arc<Rescheduler>,
+    /// Replaces the containers of Compose services.
+    pub deploys: Arc<Deploys>,
     /// Backs up volumes, and keeps their standby copies.
     pub protector: Arc<Protector>,
 }
@@ -97,6 +99,7 @@ impl Manager {
             &containers,
             &services,
         );
+        let deploys = Deploys::new(&core, &cleanup, &services, &rescheduler);
         let protector = Protector::new(&core, &volumes, &files, &rescheduler, state_source);
         Arc::new(Self {
             metrics: Arc::clone(&core.metrics),
@@ -113,6 +116,7 @@ impl Manager {
             autoscaler,
             agents,
             rescheduler,
+            deploys,
             protector,
         })
     }

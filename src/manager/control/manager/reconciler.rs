@@ -256,7 +256,7 @@ impl Manager {
         let tasks = term.tasks.clone();
         // These jobs wait for their commit. If it failed, the state would have no record that the container runs or has
         // run.
-        let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_));
+        let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_) | Job::Deploy(..));
         let basis = term.log.basis();
         tasks.spawn_until_stopped(span, async move {
             let is_decided = (!must_wait || term.log.are_committed(basis).await)
@@ -344,6 +344,7 @@ fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>
             | Refusal::NoSuchNode { .. }
             | Refusal::Tombstoned { .. }
             | Refusal::MoveIsFinal { .. }
+            | Refusal::DeployChanged { .. }
             | Refusal::Stale { .. },
         ) => COMMIT_RETRY_DELAY,
         Error::Refused(_) => {

@@ -54,9 +54,7 @@ impl Services {
         host: &Host,
         id: ContainerId,
     ) -> Result<(), JobError> {
-        // An unresponsive host must not block the stop.
-        let leaving = self.leave_addresses(term, id);
-        let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, leaving).await;
+        self.deregister(term, id).await;
         self.until_drained(id).await?;
         let change = host.change(id).await;
         stop(host, id).await;
@@ -66,7 +64,11 @@ impl Services {
         JobError::pending_unless(!is_running, "the container is still running")
     }
 
-    /// Waits until no switch passes new connections to a task that is to stop.
+    /// Waits until no switch passes new connections to a container that is to stop. An unresponsive host delays that only briefly.
+    pub(crate) async fn deregister(&self, term: &Term, id: ContainerId) {
+        let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.leave_addresses(term, id)).await;
+    }
+
     async fn leave_addresses(&self, term: &Term, id: ContainerId) {
         let overlay_memberships = self.core.view(|view| {
             let container = view.inventory.get(&id);

@@ -30,6 +30,7 @@ pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::STRATEGY,
     labels::TLS,
     labels::TRUSTED_PROXIES,
+    labels::UPDATE,
 ];
 
 /// Checks the name of a new object. An empty one is generated later.

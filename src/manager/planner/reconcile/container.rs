@@ -454,6 +454,9 @@ fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
     if *placement.name == **name {
         return None;
     }
+    if let Some(action) = crate::deploys::rename(view, container, placement) {
+        return Some(action);
+    }
     let holder = view.cluster.placement_named(name);
     Some(match holder {
         Some(_) => Action::Run(placement.node, Job::RevertRename(container.id)),
@@ -587,6 +590,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
             new_volumes,
             ingress: None,
             replaces: None,
+            deploy: None,
             create_spec_id: None,
             if_lost: Default::default(),
             team: team_of_container(view, container).map(|team| team.name.clone()),

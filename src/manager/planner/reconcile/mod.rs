@@ -35,6 +35,7 @@ use flotilla_model::{
 };
 use flotilla_state::{Cluster, Command, DeferredJob, MoveReason, changes};
 
+use crate::deploys::{self, DeployJob};
 use crate::view::View;
 
 pub use container::{
@@ -104,6 +105,8 @@ pub enum Job {
         /// The run that has ended.
         run: u32,
     },
+    /// Carries out a step of a deploy.
+    Deploy(DeployJob, ContainerId),
     /// Removes the container of an abandoned create or a finished task, unless it has been started.
     RemoveOrphan(ContainerId),
     /// Gives a container its former name back, because another container has the new one.
@@ -151,6 +154,7 @@ impl Job {
             self,
             Self::RevertRename(_)
                 | Self::RevertStart(_)
+                | Self::Deploy(..)
                 | Self::StopSuperseded(_)
                 | Self::RemoveNetwork(_)
                 | Self::RemoveStrayVolume(_)
@@ -196,6 +200,14 @@ pub fn reconcile_with(
         Key::Request(request) => container::request(view, progress, request),
         Key::Service(id) => service::service(view, progress, backlogs, id),
     };
+    // After a commit, the object is reconciled again.
+    if view.cluster.has_deploys()
+        && !actions
+            .iter()
+            .any(|action| matches!(action, Action::Commit(_)))
+    {
+        actions.extend(deploys::actions(view, progress, key));
+    }
     actions.retain(|action| !matches!(action, Action::Run(node, _) if !view.is_up(*node)));
     actions
 }

@@ -122,7 +122,7 @@ fn backend(
         direct: observed.direct,
         is_healthy: container.is_healthy(),
         is_fallback: false,
-        accepts: container.is_healthy() || has_lost_health,
+        accepts: (container.is_healthy() || has_lost_health) && !placement.is_withheld(),
         is_relayed: claim.port.address.is_some()
             || (is_encrypted && relay_key(cluster, node).is_some()),
         proxy_protocol: proxy_protocol_of(&ingress.spec()),
@@ -135,6 +135,7 @@ fn ready_by(placement: &Placement, container: Option<&Container>) -> Option<Time
         return Some(Timestamp::MAX);
     };
     match (container.state, container.health()) {
+        _ if placement.deploy.is_some() => Some(Timestamp::MAX),
         (RunState::Running, "starting") => Some(Timestamp::MAX),
         // Without a health check, it may not listen yet.
         (RunState::Running, _) => started(container)?.checked_add(STARTUP_TIMEOUT).ok(),

@@ -9,9 +9,10 @@ use api_compat::protocol::query::Query;
 use flotilla_model::{Caller, RequestId, Strategy};
 
 use super::Pin;
+use crate::deploys::StartFirst;
 
 /// A container to create.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct CreateInput<'a> {
     /// The container's name. The cluster generates one if it is `None`.
     pub name: Option<String>,
@@ -21,6 +22,10 @@ pub struct CreateInput<'a> {
     pub policies: &'a Policies,
     /// What its ingress labels ask for.
     pub ingress: Option<&'a IngressRequest>,
+    /// Set if the container is to start before the one that it replaces stops.
+    pub start_first: Option<&'a StartFirst>,
+    /// True if it needs capacity beside the container that it replaces.
+    pub keeps_replaced: bool,
     /// The strategy that chooses the node, or `None` for the cluster's.
     pub strategy: Option<Strategy>,
     /// Fields of the request that older engines do not know.
@@ -60,6 +65,8 @@ impl<'a> CreateInput<'a> {
             wanted,
             policies,
             ingress: None,
+            start_first: None,
+            keeps_replaced: false,
             strategy: None,
             features: Vec::new(),
             pins: Vec::new(),

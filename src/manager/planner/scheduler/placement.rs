@@ -83,7 +83,8 @@ impl Choice {
             networks: self.joins.ids().into_iter().collect(),
             volumes: volumes.map(|one| one.name.to_string()).collect(),
             new_volumes: scheduler::new_volumes(view, wanted, self.node),
-            replaces: view.replaced(input).map(|replaced| replaced.request),
+            replaces: view.displaced(input).map(|replaced| replaced.request),
+            deploy: None,
             create_spec_id,
             if_lost: if_lost(view, input),
             team: input.caller.team.clone(),
@@ -196,7 +197,7 @@ impl Scheduler {
             routed::check(view, input, routing)?;
         }
         let joins = view.joins(input.wanted);
-        let replaced = view.replaced(input);
+        let replaced = view.displaced(input);
         let request = self.request(view, input, image, &joins, random)?;
         let colocation = self.colocation_hint(view, input.wanted, &joins);
         self.nodes

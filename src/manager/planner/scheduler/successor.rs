@@ -5,7 +5,9 @@
 //! predecessor still holds. So it places the successor as if the predecessor was gone. The successor takes over the
 //! resources when the predecessor ends ([`Placement::successor`]).
 //!
-//! **Invariant**: a node's resources never count both containers, and no other container can take the resources in
+//! The exception is a [deploy](crate::deploys) in which both run at once.
+//!
+//! **Invariant**: otherwise, a node's resources never count both containers, and no other container can take the resources in
 //! between.
 
 use std::sync::Arc;
@@ -17,11 +19,16 @@ use crate::scheduler::CreateInput;
 use crate::view::View;
 
 impl View<'_> {
+    /// Returns the placement whose resources the new container takes over.
+    pub(crate) fn displaced(&self, input: &CreateInput<'_>) -> Option<Arc<Placement>> {
+        self.replaced(input).filter(|_| !input.keeps_replaced)
+    }
+
     /// Returns the placement that the new container replaces.
     pub fn replaced(&self, input: &CreateInput<'_>) -> Option<Arc<Placement>> {
-        let is_successor = |(key, _): &(_, _)| *key == labels::COMPOSE_REPLACE;
-        let mut labels = input.wanted.labels.iter();
-        labels.find(|label| is_successor(label))?;
+        // With `--renew-anon-volumes`, Compose leaves out the label of a replacement.
+        let label = |name| input.wanted.label(name);
+        label(labels::COMPOSE_REPLACE).or_else(|| label(labels::COMPOSE_SERVICE))?;
         let prefix = predecessor_in(input.name.as_deref()?)?;
         let mut placements = self.cluster.placements_by_prefix(prefix);
         let replaced = placements.next().cloned();
@@ -30,7 +37,7 @@ impl View<'_> {
 }
 
 /// Returns the short ID in the temporary name that Compose gives a successor: `0123456789ab_project-web-1`.
-fn predecessor_in(name: &str) -> Option<&str> {
+pub(crate) fn predecessor_in(name: &str) -> Option<&str> {
     let (prefix, _) = name.split_once('_')?;
     let is_short_id = prefix.len() == 12 && prefix.bytes().all(|b| b.is_ascii_hexdigit());
     is_short_id.then_some(prefix)

@@ -95,7 +95,8 @@ fn backend_addresses(
 
 fn can_serve(view: &View<'_>, container: &Container) -> bool {
     let placement = view.cluster.placement_of(container.id);
-    let is_leaving = placement.is_some_and(|placement| is_stopping(view, placement));
+    let is_leaving =
+        placement.is_some_and(|placement| placement.is_withheld() || is_stopping(view, placement));
     let may_serve = view.may_serve(container.host.id);
     container.state.is_up()
         && connections::is_healthy(view.cluster, container)

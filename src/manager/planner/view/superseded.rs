@@ -255,6 +255,7 @@ mod tests {
                     }],
                     ingress: None,
                     replaces: None,
+                    deploy: None,
                     create_spec_id: None,
                     if_lost: Default::default(),
                     team: None,

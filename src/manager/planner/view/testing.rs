@@ -84,6 +84,7 @@ pub fn reservation(
         new_volumes,
         ingress: None,
         replaces: None,
+        deploy: None,
         create_spec_id: None,
         if_lost: Default::default(),
         team: None,

@@ -22,6 +22,7 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use super::request::{set_body, set_query, validate_body};
 use super::{images, withdrawn};
 use crate::Proxy;
+use crate::docker::containers::deploys;
 use crate::docker::exec;
 use crate::docker::images::joined;
 use crate::forward::exchange::Exchange;
@@ -63,6 +64,7 @@ pub(super) async fn existing(
     team: &Team,
     exchange: &mut Exchange,
 ) -> Result<(), ApiError> {
+    deploys::check_not_failed(proxy, &exchange.route, &exchange.peer.caller).await?;
     exchange.route.name = own_id(proxy, team, &exchange.route.name).await?;
     if withdrawn::gives_access(exchange.route.operation) {
         withdrawn::check_one(proxy, team, exchange.name()).await?;

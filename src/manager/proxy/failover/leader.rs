@@ -109,7 +109,7 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                     builders::commit_tags(proxy).await;
                 }
                 let changed = changed_container(proxy, &exchange);
-                let pending_effect = PendingEffect::before(operation, changed).await;
+                let pending_effect = PendingEffect::before(proxy, operation, changed).await;
                 let unbound = unbound_container(proxy, &exchange);
                 let reply = forward_to_leader(
                     proxy,
@@ -312,11 +312,17 @@ enum PendingEffect {
     /// A container that changes, as it was before, and the last event of the change.
     Changed(Arc<Container>, Change, Option<&'static str>),
     /// A container that is being removed.
-    Removed(Change),
+    Removed(ContainerId, Change),
+    /// A container in a deploy. The request may wait for its health, which this manager must keep observing.
+    Deployed(Arc<Host>, ContainerId),
 }
 
 impl PendingEffect {
-    async fn before(operation: Operation, changed: Option<(Arc<Host>, Arc<Container>)>) -> Self {
+    async fn before(
+        proxy: &Proxy,
+        operation: Operation,
+        changed: Option<(Arc<Host>, Arc<Container>)>,
+    ) -> Self {
         let effect = match effect(operation) {
             None => return Self::Nothing,
             Some(Effect::Creates) => return Self::Created,
@@ -325,10 +331,13 @@ impl PendingEffect {
         let Some((host, container)) = changed else {
             return Self::Nothing;
         };
+        if is_in_deploy(proxy, container.id) {
+            return Self::Deployed(host, container.id);
+        }
         let change = host.change(container.id).await;
         match effect {
             Effect::Changes(last) => Self::Changed(container, change, last),
-            _ => Self::Removed(change),
+            _ => Self::Removed(container.id, change),
         }
     }
 
@@ -342,7 +351,9 @@ impl PendingEffect {
                 change.finish(last).await;
                 proxy.entry.follows(&container).await;
             }
-            Self::Removed(change) => change.removed().await,
+            Self::Removed(id, change) if is_in_deploy(proxy, id) => change.finish(None).await,
+            Self::Removed(_, change) => change.removed().await,
+            Self::Deployed(host, id) => host.change(id).await.finish(None).await,
             Self::Created => {
                 if let Some(id) = container_in(reply) {
                     wait_until_visible(proxy, id).await;
@@ -350,6 +361,13 @@ impl PendingEffect {
             }
         }
     }
+}
+
+fn is_in_deploy(proxy: &Proxy, container: ContainerId) -> bool {
+    let cluster = proxy.manager.cluster();
+    cluster
+        .placement_of(container)
+        .is_some_and(|placement| placement.deploy.is_some())
 }
 
 fn container_in(reply: &Response<Bytes>) -> Option<ContainerId> {

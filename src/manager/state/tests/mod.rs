@@ -85,6 +85,7 @@ fn reservation(number: u8, name: &str, on: u8) -> Reservation {
         volumes: Vec::new(),
         ingress: None,
         replaces: None,
+        deploy: None,
         new_volumes: Vec::new(),
         create_spec_id: None,
         if_lost: Default::default(),

@@ -289,6 +289,7 @@ mod tests {
             new_volumes: Vec::new(),
             ingress: None,
             replaces: None,
+            deploy: None,
             create_spec_id: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
             if_lost: RescheduleInfo::default(),
             team: None,

@@ -14,6 +14,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::labels::normalise_mounts;
 use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy, TeamName};
 
+use crate::deploys::StartFirst;
 use crate::scheduler::CreateInput;
 use crate::view::{View, moves};
 
@@ -24,6 +25,7 @@ pub struct CreateRequest<'a> {
     pub wanted: Create<'a>,
     /// What its ingress labels ask for.
     pub ingress: Option<IngressRequest>,
+    start_first: Option<StartFirst>,
     policies: Policies,
     strategy: Option<Strategy>,
     features: Vec<Feature>,
@@ -55,6 +57,7 @@ impl<'a> CreateRequest<'a> {
         let missing_bind = view.cluster.policy().missing_bind;
         Ok(Self {
             ingress: IngressRequest::read(&wanted)?,
+            start_first: StartFirst::read(view, body.edit().root(), &wanted)?,
             wanted,
             strategy: strategy(&policies)?,
             policies,
@@ -68,6 +71,7 @@ impl<'a> CreateRequest<'a> {
     pub fn input(&self, caller: Caller, request: RequestId) -> CreateInput<'_> {
         CreateInput {
             ingress: self.ingress.as_ref(),
+            start_first: self.start_first.as_ref(),
             strategy: self.strategy,
             features: self.features.clone(),
             paths_must_exist: self.paths_must_exist,

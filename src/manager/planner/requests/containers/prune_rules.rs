@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use api_compat::extensions::internal_objects::is_switch;
 use api_compat::extensions::labels;
 use api_compat::protocol::filters::Filters;
-use flotilla_model::{NodeId, RequestId, TeamName};
+use flotilla_model::{NodeId, Placement, RequestId, TeamName};
 use flotilla_state::Cluster;
 use flotilla_state::volume_moves::waits_for_volumes;
 use jiff::Timestamp;
@@ -43,7 +43,7 @@ impl Stopped {
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
         let mut names = self.names.iter().flatten();
         names.any(|name| is_switch(name, |label| self.label(label).is_some()))
-            || placement.is_some_and(|placement| placement.needs_fencing())
+            || placement.is_some_and(|placement| may_be_started(placement))
     }
 
     /// Returns true if the container is the team's, and is not stopped only for a move.
@@ -77,7 +77,11 @@ impl Stopped {
 /// Returns true if the node may have containers that the cluster will restart.
 pub fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
     let mut placements = cluster.placements_on(node);
-    placements.any(|placement| placement.needs_fencing())
+    placements.any(|placement| may_be_started(placement))
+}
+
+fn may_be_started(placement: &Placement) -> bool {
+    placement.needs_fencing() || placement.deploy.is_some()
 }
 
 #[cfg(test)]

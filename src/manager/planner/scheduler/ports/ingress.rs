@@ -265,6 +265,7 @@ mod tests {
             new_volumes: Vec::new(),
             ingress: None,
             replaces: None,
+            deploy: None,
             create_spec_id: None,
             if_lost: Default::default(),
             team: None,

@@ -272,6 +272,9 @@ impl Scheduler {
                 })
                 .or_else(|| plan.wait_reason(view, placement)),
             lacks: match plan.because {
+                _ if waits_for_deploy(placement, plan.because) => {
+                    Some("it is part of a deploy in progress".to_owned())
+                }
                 MoveReason::Lost if view.still_serves(placement) && !plan.is_for_standbys() => {
                     Some("it still accepts connections on a published port".to_owned())
                 }
@@ -281,6 +284,13 @@ impl Scheduler {
             },
         }
     }
+}
+
+/// Returns true if a container stays until its deploy is over. Only the old version is worth moving, off a lost node.
+fn waits_for_deploy(placement: &Placement, because: MoveReason) -> bool {
+    placement.deploy.as_ref().is_some_and(|member| {
+        because != MoveReason::Lost || member.is_successor() || !member.serves()
+    })
 }
 
 /// Returns why a container is not rescheduled on its own.

@@ -132,6 +132,7 @@ impl Fleet {
                 .collect(),
             ingress: None,
             replaces: None,
+            deploy: None,
             create_spec_id: None,
             if_lost: RescheduleInfo {
                 restarts: !has('-'),
@@ -205,6 +206,7 @@ impl Fleet {
                         new_volumes: Vec::new(),
                         ingress: None,
                         replaces: None,
+                        deploy: None,
                         create_spec_id: None,
                         if_lost: old.if_lost,
                         team: None,

@@ -25,11 +25,11 @@ use http::StatusCode;
 use http::header::CONTENT_LENGTH;
 use http_body::Body as _;
 
-use super::forward_to;
 use super::port_errors::explain_port_error;
 use super::signals::{is_sigkill, is_stop};
 use super::unlink::unlink;
 use super::wait::End;
+use super::{deploys, forward_to};
 use crate::Proxy;
 use crate::docker::volumes::on_lost_node;
 use crate::forward::exchange::Exchange;
@@ -56,6 +56,15 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if operation == Operation::ContainerRemove && exchange.query()?.bool("link") {
         return unlink(proxy, exchange).await;
     }
+    if deploys::may_concern(proxy, &exchange) {
+        return Box::pin(deploys::change(proxy, exchange)).await;
+    }
+    change_on_engine(proxy, exchange).await
+}
+
+/// Changes a container, regardless of any deploy.
+pub(super) async fn change_on_engine(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let operation = exchange.route.operation;
     let containers = &proxy.manager.containers;
     if operation == Operation::ContainerRemove
         && let Some((host, placement)) = proxy.manager.core.last_known(exchange.name())

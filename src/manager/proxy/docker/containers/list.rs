@@ -19,6 +19,7 @@ use flotilla_model::inventory::{Container, superseded, tag_name};
 use flotilla_model::{ContainerId, NodeId, Team};
 use flotilla_planner::access::images::resolve as resolve_usable;
 use flotilla_planner::access::ownership::{self, team_of};
+use flotilla_planner::deploys::requests::is_hidden;
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
@@ -48,6 +49,15 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     rescheduler.add_new_ids(query.filters_mut(), "id");
     let team = exchange.peer.caller.team.as_ref();
     projects::check_single_project(proxy, team, query.compose_project())?;
+    if let Some(project) = query.compose_project() {
+        Box::pin(
+            proxy
+                .manager
+                .deploys
+                .before_list(project, &exchange.peer.caller),
+        )
+        .await;
+    }
     if query.ancestors().next().is_some() {
         builders::commit_tags(proxy).await;
     }
@@ -58,7 +68,9 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         None => select(proxy, &query, &context, !down.is_empty())?,
     };
     if query.compose_project().is_some() {
-        drop_replaced(&mut selected, &proxy.manager.cluster());
+        let cluster = proxy.manager.cluster();
+        drop_replaced(&mut selected, &cluster);
+        selected.retain(|container| !is_hidden(&cluster, container));
     }
     if !down.is_empty() {
         let nodes = selected

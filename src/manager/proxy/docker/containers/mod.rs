@@ -1,6 +1,7 @@
 //! `/containers/…` and `/commit`.
 
 mod create;
+pub(crate) mod deploys;
 mod engine_errors;
 mod inspect;
 mod last_known;

@@ -332,6 +332,7 @@ impl World {
             new_volumes: Vec::new(),
             ingress: None,
             replaces: None,
+            deploy: None,
             create_spec_id: Some(BlobId::from_bytes([1; 32])),
             if_lost: RescheduleInfo::default(),
             team: None,

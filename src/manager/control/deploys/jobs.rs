@@ -1,0 +1,142 @@
+//! The engine requests of a deploy. Each job checks first that its container still has the role for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_engine::Host;
+use flotilla_model::ContainerId;
+use flotilla_model::Placement;
+use flotilla_model::deploy::{Member, Role};
+use flotilla_model::inventory::Container;
+use flotilla_planner::deploys::{DeployJob, outcome};
+use flotilla_runtime::clock;
+use flotilla_state::{Command, DeployStep};
+use futures_util::future::BoxFuture;
+
+use super::Deploys;
+use crate::engine_calls::{rename, stop_within};
+use crate::job_error::JobError;
+use crate::leader::term::Term;
+
+/// The number of log lines in the reason for a failure.
+const LOG_LINES: usize = 20;
+/// Timeout for reading them. The rollback does not depend on them.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for a client that has just looked up a container's name to finish its request.
+const LOOKUP_GRACE: Duration = Duration::from_secs(1);
+
+impl Deploys {
+    /// Runs a job.
+    pub(crate) fn perform<'a>(
+        &'a self,
+        term: &'a Arc<Term>,
+        host: &'a Arc<Host>,
+        job: DeployJob,
+        id: ContainerId,
+    ) -> BoxFuture<'a, Result<(), JobError>> {
+        Box::pin(async move {
+            let Some(container) = self.core.fleet.inventory.get(&id) else {
+                return Ok(());
+            };
+            let is_idle = |request: &_| !term.containers.busy.contains(request);
+            let Some(request) = container.request.filter(is_idle) else {
+                return Ok(());
+            };
+            // Mark first: later decisions see the mark, and the state read below includes all earlier ones.
+            let _busy = term.busy_with(request);
+            let cluster = term.log.expected();
+            let Some(placement) = cluster.placement_of(id) else {
+                return Ok(());
+            };
+            match (job, placement.deploy.as_deref()) {
+                (DeployJob::Rename, _) if container.name() != placement.name => {
+                    Ok(rename(host, id, &placement.name).await?)
+                }
+                (DeployJob::Stop, Some(member)) if member.must_stop() => {
+                    self.stop(term, host, placement, &container).await
+                }
+                (DeployJob::Fail, Some(member)) if member.is_successor() => {
+                    self.fail(host, placement, member, &container).await
+                }
+                (DeployJob::Restart, Some(member))
+                    if member.role == Role::Restored { must_start: true } =>
+                {
+                    let _start = term.containers.first_starts.mark(request);
+                    self.core
+                        .commit(Command::AcquireResources {
+                            request,
+                            running: false,
+                        })
+                        .await?;
+                    self.rescheduler.start_container(term, host, id).await?;
+                    Ok(self.step_unless_ended(request, DeployStep::Leave).await?)
+                }
+                (DeployJob::Remove, Some(member)) if member.is_retired() => {
+                    self.stop(term, host, placement, &container).await?;
+                    self.cleanup.remove_container(host, id, true).await?;
+                    self.core.commit(Command::Remove { request }).await?;
+                    Ok(())
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Lets a container's clients finish, and stops it.
+    async fn stop(
+        &self,
+        term: &Term,
+        host: &Host,
+        placement: &Placement,
+        container: &Container,
+    ) -> Result<(), JobError> {
+        if !container.state.is_up() {
+            return Ok(());
+        }
+        let (id, began) = (container.id, clock::instant());
+        if !container.overlay_memberships.is_empty() {
+            self.services.deregister(term, id).await;
+            tokio::time::sleep(LOOKUP_GRACE).await;
+        }
+        if let Some(ingress) = &placement.ingress {
+            let drain = ingress.drain();
+            self.services
+                .until_unused(id, || clock::instant() - began < drain)
+                .await;
+        }
+        // The next leader may have restored the container meanwhile.
+        self.core.confirm_leadership().await?;
+        let change = host.change(id).await;
+        let seconds = placement
+            .deploy
+            .as_ref()
+            .and_then(|member| member.stop_seconds);
+        stop_within(host, id, seconds).await;
+        change.finish(None).await;
+        let now = self.core.fleet.inventory.get(&id);
+        let is_running = now.is_some_and(|container| container.state.is_up());
+        JobError::pending_unless(!is_running, "the container is still running")
+    }
+
+    async fn fail(
+        &self,
+        host: &Host,
+        placement: &Placement,
+        member: &Member,
+        container: &Container,
+    ) -> Result<(), JobError> {
+        let Some(defect) = outcome::defect(container) else {
+            return Ok(());
+        };
+        tracing::warn!(name = member.replica, defect, "rolling back a deploy");
+        let (inspect, log) = tokio::join!(
+            host.within(READ_TIMEOUT, host.inspect_container(&container.id)),
+            host.within(READ_TIMEOUT, host.container_log(&container.id, LOG_LINES)),
+        );
+        let reason = format!("the new {} {defect}", member.replica);
+        let reason = outcome::with_output(reason, inspect.ok().as_deref(), log.ok().as_deref());
+        Ok(self
+            .step_unless_ended(placement.request, DeployStep::Fail { reason })
+            .await?)
+    }
+}

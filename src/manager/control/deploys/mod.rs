@@ -1,0 +1,53 @@
+//! Carries out the deploys that [`flotilla_planner::deploys`] decides: `requests` for clients, and `jobs` for the reconciler.
+//!
+//! **Invariant**: a request only commits a step and waits. The deploy ends in the same way if its client or its leader is gone.
+
+mod jobs;
+mod requests;
+
+use std::sync::Arc;
+
+use flotilla_model::RequestId;
+use flotilla_state::{Command, DeployStep, Refusal};
+
+use crate::{Cleanup, Core, Error, Rescheduler, Services};
+
+/// Replaces the containers of Compose services.
+#[derive(Debug)]
+pub struct Deploys {
+    core: Arc<Core>,
+    cleanup: Arc<Cleanup>,
+    services: Arc<Services>,
+    rescheduler: Arc<Rescheduler>,
+}
+
+impl Deploys {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        cleanup: &Arc<Cleanup>,
+        services: &Arc<Services>,
+        rescheduler: &Arc<Rescheduler>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            cleanup: Arc::clone(cleanup),
+            services: Arc::clone(services),
+            rescheduler: Arc::clone(rescheduler),
+        })
+    }
+
+    /// Commits a step, unless the deploy has ended meanwhile.
+    async fn step_unless_ended(&self, request: RequestId, step: DeployStep) -> Result<(), Error> {
+        match self
+            .core
+            .commit(Command::StepDeploy { request, step })
+            .await
+        {
+            Ok(_)
+            | Err(Error::Refused(
+                Refusal::DeployChanged { .. } | Refusal::NoSuchPlacement { .. },
+            )) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

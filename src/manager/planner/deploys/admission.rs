@@ -1,0 +1,227 @@
+//! Decides whether a new container joins a deploy, and places it beside its predecessor if that is possible.
+
+use std::collections::BTreeSet;
+
+use api_compat::containers::compose;
+use api_compat::containers::create::{Create, PortChoice};
+use api_compat::extensions::{labels, update_order};
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::service_spec::UpdateOrder;
+use flotilla_model::deploy::{ComposeService, NewSuccessor};
+use flotilla_model::{BlobId, NodeId, Placement, PortOrigin, RequestId};
+use flotilla_state::Reservation;
+
+use super::{requests, running_replicas, version};
+use crate::scheduler::successor::predecessor_in;
+use crate::scheduler::{Choice, CreateInput, Random, Scheduler, Unplaceable, node_claims};
+use crate::view::{Image, View};
+
+/// A container's request to start before the one that it replaces stops.
+#[derive(Debug)]
+pub struct StartFirst {
+    /// Why its create body does not allow that.
+    obstacle: Option<String>,
+}
+
+/// The decision about a client's new container.
+#[derive(Debug)]
+pub struct Placed {
+    /// The node and the ports.
+    pub choice: Choice,
+    /// The reservation to commit.
+    pub reservation: Reservation,
+    /// A warning for the client.
+    pub warning: Option<String>,
+}
+
+impl StartFirst {
+    /// Returns `None` unless the container's label or the cluster's setting asks for this order.
+    pub(crate) fn read(
+        view: &View<'_>,
+        body: Json<'_>,
+        wanted: &Create<'_>,
+    ) -> Result<Option<Self>, ApiError> {
+        let order = update_order::read(wanted)?;
+        let is_wanted = order.map_or(view.policy().updates_start_first, |order| {
+            order == UpdateOrder::StartFirst
+        });
+        let applies = is_wanted && !compose::is_one_off(|name| wanted.label(name));
+        Ok(applies.then(|| Self {
+            obstacle: update_order::obstacle(body, wanted),
+        }))
+    }
+}
+
+impl Scheduler {
+    /// Chooses the node for a client's container, and its part in a deploy.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "those of a placement, and the create spec"
+    )]
+    pub fn place_for_client(
+        &mut self,
+        view: &View<'_>,
+        input: &CreateInput<'_>,
+        image: Option<&Image>,
+        excluded_nodes: &BTreeSet<NodeId>,
+        named: (RequestId, &str),
+        create_spec: Option<BlobId>,
+        random: &Random<'_>,
+    ) -> Result<Placed, Unplaceable> {
+        let mut place = |input: &CreateInput<'_>, deploy: Option<NewSuccessor>| {
+            let (choice, warning) =
+                self.place_with_headroom(view, input, image, excluded_nodes, named, random)?;
+            let mut reservation = choice.reservation(view, input, named, create_spec);
+            reservation.deploy = deploy.map(Box::new);
+            Ok(Placed {
+                choice,
+                reservation,
+                warning,
+            })
+        };
+        check_replaced_exists(view, input)?;
+        let Some(new) = successor(view, input) else {
+            return place(input, None);
+        };
+        let Some(replaced) = new
+            .replaces
+            .and_then(|request| view.cluster.placement(request))
+        else {
+            return place(input, Some(new));
+        };
+        // The successor of an unfinished deploy has no clients, and the client removes it at once.
+        let keeps_replaced = replaced
+            .deploy
+            .as_ref()
+            .is_none_or(|member| member.is_predecessor() || !member.is_undecided());
+        let beside = CreateInput {
+            keeps_replaced,
+            ..input.clone()
+        };
+        let why = match obstacle(view, &beside, replaced) {
+            Some(why) => why,
+            None => match place(&beside, Some(new.clone())) {
+                Ok(placed) => return Ok(placed),
+                Err(_) => "no node has the capacity for both".to_owned(),
+            },
+        };
+        let warning = format!(
+            "{} stops before its successor starts, because {why}",
+            new.replica
+        );
+        let mut placed = place(
+            input,
+            Some(NewSuccessor {
+                stops_first: true,
+                ..new
+            }),
+        )?;
+        placed.warning =
+            Some(Vec::from_iter(placed.warning.into_iter().chain([warning])).join("; "));
+        Ok(placed)
+    }
+}
+
+/// Fails if the client is replacing a container that a rollback has removed since the client listed it.
+fn check_replaced_exists(view: &View<'_>, input: &CreateInput<'_>) -> Result<(), Unplaceable> {
+    let replaced = input.name.as_deref().and_then(predecessor_in);
+    match replaced.and_then(|short_id| requests::failure_of(view.cluster, &input.caller, short_id))
+    {
+        Some(failure) => Err(Unplaceable::Conflict(format!(
+            "an earlier update of {} has just been rolled back: run the command again",
+            failure.service.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns how the container joins a deploy. There is none for a service that has nothing running, such as a finished job.
+fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
+    input.start_first?;
+    let (wanted, name) = (input.wanted, input.name.as_deref()?);
+    let service = ComposeService {
+        project: wanted.label(labels::COMPOSE_PROJECT)?.to_owned(),
+        name: wanted.label(labels::COMPOSE_SERVICE)?.to_owned(),
+        team: input.caller.team.clone(),
+    };
+    let running = running_replicas(view, &service);
+    let is_underway = view
+        .cluster
+        .deploy_of(&service)
+        .any(|(_, member)| !member.is_retired());
+    let Some(short_id) = predecessor_in(name) else {
+        let own = version(|label| wanted.label(label).map(str::to_owned));
+        let is_new_version = running
+            .iter()
+            .any(|other| version(|label| other.label(label)) != own);
+        return (is_underway || is_new_version).then(|| NewSuccessor {
+            service,
+            replica: name.to_owned(),
+            replaces: None,
+            is_replaced_running: false,
+            stops_first: false,
+        });
+    };
+    // The container may have been rescheduled since the client listed it.
+    let replaced = view
+        .replaced(input)
+        .or_else(|| view.cluster.placement_by_past_id(short_id).cloned())?;
+    // A predecessor keeps its ingress ports even while it is stopped.
+    let holds_port = replaced.ingress.as_ref().is_some_and(|ingress| {
+        node_claims(input)
+            .iter()
+            .any(|claim| ingress.opens(&claim.port))
+    });
+    let is_replaced_running = replaced.should_be_running()
+        || running
+            .iter()
+            .any(|other| replaced.container == Some(other.id));
+    let is_needed = is_underway || is_replaced_running || !running.is_empty();
+    if !is_needed || holds_port || replaced.team != service.team || replaced.belongs_to_task() {
+        return None;
+    }
+    Some(NewSuccessor {
+        service,
+        replica: name.split_once('_')?.1.to_owned(),
+        replaces: Some(replaced.request),
+        is_replaced_running,
+        stops_first: false,
+    })
+}
+
+/// Returns why the container cannot run beside the one that it replaces, whatever the nodes' capacity.
+fn obstacle(view: &View<'_>, input: &CreateInput<'_>, replaced: &Placement) -> Option<String> {
+    if let Some(why) = &input.start_first?.obstacle {
+        return Some(why.clone());
+    }
+    if replaced.if_lost.exclusive.is_some() {
+        return Some("it is exclusive".to_owned());
+    }
+    let held = replaced
+        .ports
+        .iter()
+        .filter(|claim| claim.origin != PortOrigin::Backend);
+    let mut held = held.map(|claim| claim.substitutes.unwrap_or(claim.port.number));
+    let is_wanted = |number: &u16| {
+        let mut of_ingress = input.ingress.iter().flat_map(|request| &request.ports);
+        of_ingress.any(|port| port.published == *number)
+            || input
+                .wanted
+                .host_ports
+                .iter()
+                .any(|binding| match binding.wanted {
+                    PortChoice::Number(wanted) => wanted == *number,
+                    PortChoice::Range(first, last) => (first..=last).contains(number),
+                    PortChoice::Random => false,
+                })
+    };
+    if let Some(number) = held.find(is_wanted) {
+        return Some(format!("both would need host port {number}"));
+    }
+    let quota = view
+        .cluster
+        .check_quota(input.caller.team.as_ref(), view.claim(input.wanted));
+    (input.keeps_replaced && quota.is_err())
+        .then(|| "the team's quota is too small for both".to_owned())
+}

@@ -1,0 +1,165 @@
+//! Reconciles a container with its role in a deploy.
+//!
+//! **Invariant**: a predecessor that had to stop first starts again only once the failed successors are gone.
+
+use std::time::Duration;
+
+use flotilla_model::deploy::{Member, Role, predecessor_name};
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{Key, Placement};
+use flotilla_state::{Command, DeployStep};
+
+use super::{observed, outcome};
+use crate::reconcile::{Action, Job, Progress};
+use crate::view::View;
+
+/// The interval at which a container is reconciled during a deploy, because it depends on other containers and on the time.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What a deploy does with one container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DeployJob {
+    /// Gives it the name that its placement has.
+    Rename,
+    /// Drains and stops a predecessor.
+    Stop,
+    /// Reads the log of a broken successor, and rolls the deploy back.
+    Fail,
+    /// Starts a restored predecessor.
+    Restart,
+    /// Drains, stops and removes a retired container.
+    Remove,
+}
+
+/// Returns the actions for a container that takes part in a deploy.
+pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec<Action> {
+    let placement = match key {
+        Key::Container(id) => view.cluster.placement_of(id),
+        Key::Request(request) => view
+            .cluster
+            .placement(request)
+            .filter(|found| found.container.is_none()),
+        Key::Node(_) | Key::ContainersOf(_) | Key::Network(_) | Key::Service(_) => None,
+    };
+    let Some((placement, member)) =
+        placement.and_then(|found| view.cluster.in_deploy(found.request))
+    else {
+        return Vec::new();
+    };
+    let mut actions = Vec::new();
+    if !(progress.is_busy)(placement.request) {
+        actions = match observed(view, placement) {
+            Some(container) => {
+                Vec::from_iter(on_reachable_node(view, placement, member, container))
+            }
+            None if view.cluster.is_down(placement.node) => on_lost_node(view, placement, member),
+            None => Vec::new(),
+        };
+    }
+    // One container stands for the whole deploy.
+    let first = view
+        .cluster
+        .deploy_of(&member.service)
+        .find(|(_, other)| other.is_undecided());
+    if first.is_some_and(|(first, _)| first.request == placement.request) {
+        actions.extend(outcome::decide(view, progress, &member.service));
+    }
+    actions.push(Action::Requeue(POLL_INTERVAL));
+    actions
+}
+
+/// Returns the action for a container whose name differs from its placement's, if a deploy is the cause. Its engine may
+/// carry out a rename after the deploy has ended.
+pub(crate) fn rename(
+    view: &View<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Option<Action> {
+    if placement.deploy.is_none()
+        && container.name() != predecessor_name(&placement.name, placement.request)
+    {
+        return None;
+    }
+    let holders = view.inventory.named(&placement.name);
+    let is_taken = holders
+        .iter()
+        .any(|holder| holder.host.id == placement.node && holder.id != container.id);
+    Some(if is_taken {
+        Action::Requeue(POLL_INTERVAL)
+    } else {
+        run(DeployJob::Rename, container)
+    })
+}
+
+fn on_reachable_node(
+    view: &View<'_>,
+    placement: &Placement,
+    member: &Member,
+    container: &Container,
+) -> Option<Action> {
+    let (is_running, is_renamed) = (container.state.is_up(), container.name() == placement.name);
+    match member.role {
+        Role::Predecessor { .. } => {
+            (member.must_stop() && is_running).then(|| run(DeployJob::Stop, container))
+        }
+        Role::Successor { running_since } => {
+            let has_started = running_since.is_none() && container.state == RunState::Running;
+            has_started.then(|| commit(DeployStep::Running, placement))
+        }
+        Role::Outdated => None,
+        // Stopping it may take long, and the predecessor needs the name.
+        Role::Retired { .. } => {
+            (is_renamed || !is_running).then(|| run(DeployJob::Remove, container))
+        }
+        Role::Restored { .. } if !is_renamed => None,
+        Role::Restored { must_start: true } => {
+            (!has_failed_successor(view, member)).then(|| run(DeployJob::Restart, container))
+        }
+        Role::Restored { must_start: false } => Some(commit(DeployStep::Leave, placement)),
+    }
+}
+
+fn on_lost_node(view: &View<'_>, placement: &Placement, member: &Member) -> Vec<Action> {
+    let request = placement.request;
+    let is_off = view
+        .cluster
+        .node(placement.node)
+        .is_some_and(|node| node.confirmed_lost);
+    match member.role {
+        // The engine removes it when its node returns.
+        Role::Retired { .. } if is_off || !placement.needs_fencing() => {
+            let hide = placement.container.map(Action::Reclassify);
+            [Action::Commit(Command::Remove { request })]
+                .into_iter()
+                .chain(hide)
+                .collect()
+        }
+        Role::Restored { must_start: false } => vec![commit(DeployStep::Leave, placement)],
+        // Only a container that holds resources is rescheduled.
+        Role::Restored { .. }
+            if !placement.holds_resources && !has_failed_successor(view, member) =>
+        {
+            vec![Action::Commit(Command::AcquireResources {
+                request,
+                running: false,
+            })]
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn has_failed_successor(view: &View<'_>, member: &Member) -> bool {
+    let mut others = view.cluster.deploy_of(&member.service);
+    others.any(|(_, other)| other.role == Role::Retired { has_failed: true })
+}
+
+fn run(job: DeployJob, container: &Container) -> Action {
+    Action::Run(container.host.id, Job::Deploy(job, container.id))
+}
+
+const fn commit(step: DeployStep, placement: &Placement) -> Action {
+    Action::Commit(Command::StepDeploy {
+        request: placement.request,
+        step,
+    })
+}

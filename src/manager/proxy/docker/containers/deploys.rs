@@ -1,0 +1,201 @@
+//! The requests with which Compose replaces a container, while that takes part in a deploy.
+//!
+//! | request | effect |
+//! | --- | --- |
+//! | stop or removal of a predecessor, by its full ID as Compose sends it | acknowledged, but the container is kept |
+//! | start of a successor | the last one waits for the outcome |
+//! | stop of a successor | it leaves the deploy, and its predecessor is removed |
+//! | start or rename of a failed successor | fails with the reason |
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::{Match, Operation};
+use flotilla_model::deploy::{ComposeService, Member};
+use flotilla_model::{Caller, ContainerId, Placement};
+use flotilla_planner::deploys::requests::{
+    failure_message, failure_of, leaves_when_stopped, protections,
+};
+use flotilla_runtime::clock;
+use flotilla_state::DeployStep;
+use http::StatusCode;
+
+use super::lifecycle::change_on_engine;
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+/// Returns false if no deploy can affect the request.
+pub(super) fn may_concern(proxy: &Proxy, exchange: &Exchange) -> bool {
+    use Operation as O;
+    let cluster = proxy.manager.cluster();
+    matches!(
+        exchange.route.operation,
+        O::ContainerStart | O::ContainerStop | O::ContainerRemove | O::ContainerRename
+    ) && (cluster.has_deploys() || !cluster.failed_deploys().is_empty())
+}
+
+/// Starts, stops, removes or renames a container.
+pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    check_not_failed(proxy, &exchange.route, &exchange.peer.caller).await?;
+    let found = proxy.manager.view(|view| {
+        view.recorded(exchange.name())
+            .or_else(|| view.find_rescheduled(exchange.name()))
+    });
+    let Some(placement) = found else {
+        return change_on_engine(proxy, exchange).await;
+    };
+    match (exchange.route.operation, placement.deploy.as_deref()) {
+        (Operation::ContainerStart, Some(member)) if member.is_successor() => {
+            start(proxy, exchange, &placement, member).await
+        }
+        (Operation::ContainerStop | Operation::ContainerRemove, _) => {
+            stop_or_remove(proxy, exchange, &placement).await
+        }
+        _ => change_on_engine(proxy, exchange).await,
+    }
+}
+
+/// Fails with the reason for the rollback if the request continues a deploy that has failed. The container may be gone.
+pub(crate) async fn check_not_failed(
+    proxy: &Proxy,
+    route: &Match,
+    caller: &Caller,
+) -> Result<(), ApiError> {
+    if !matches!(
+        route.operation,
+        Operation::ContainerStart | Operation::ContainerRename
+    ) {
+        return Ok(());
+    }
+    let cluster = proxy.manager.cluster();
+    let Some(failure) = failure_of(&cluster, caller, &route.name) else {
+        return Ok(());
+    };
+    Box::pin(proxy.manager.deploys.until_cleaned_up(&failure.service)).await;
+    Err(ApiError::internal(failure_message(failure)))
+}
+
+async fn start(
+    proxy: &Proxy,
+    exchange: Exchange,
+    placement: &Placement,
+    member: &Member,
+) -> Outcome {
+    let (deploys, request) = (&proxy.manager.deploys, placement.request);
+    let caller = exchange.peer.caller.clone();
+    deploys
+        .until_startable(&member.service)
+        .await
+        .map_err(from_manager)?;
+    check_still_wanted(proxy, &caller, placement)?;
+    let outcome = change_on_engine(proxy, exchange).await;
+    if let Err(error) = &outcome {
+        // After these errors the start may still succeed.
+        if matches!(
+            error.status,
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
+        ) {
+            return outcome;
+        }
+        let reason = format!(
+            "the new {} did not start: {:.2000}",
+            member.replica, error.message
+        );
+        deploys
+            .roll_back(request, reason)
+            .await
+            .map_err(from_manager)?;
+    }
+    deploys
+        .until_decided(request, &member.service)
+        .await
+        .map_err(from_manager)?;
+    check_still_wanted(proxy, &caller, placement)?;
+    outcome
+}
+
+/// Fails if a successor's deploy has failed, or another client has replaced or removed the successor.
+fn check_still_wanted(
+    proxy: &Proxy,
+    caller: &Caller,
+    successor: &Placement,
+) -> Result<(), ApiError> {
+    let cluster = proxy.manager.cluster();
+    if let Some(failure) = successor
+        .container
+        .and_then(|id| failure_of(&cluster, caller, &id.to_string()))
+    {
+        return Err(ApiError::internal(failure_message(failure)));
+    }
+    let now = cluster
+        .placement(successor.request)
+        .or_else(|| cluster.successor_of(successor.request));
+    let is_wanted = |member: &Member| member.is_successor() || member.serves();
+    if now.is_some_and(|now| now.deploy.as_deref().is_none_or(is_wanted)) {
+        return Ok(());
+    }
+    Err(ApiError::conflict(format!(
+        "container {} was replaced or removed while it was starting",
+        successor.name
+    )))
+}
+
+async fn stop_or_remove(proxy: &Proxy, exchange: Exchange, placement: &Placement) -> Outcome {
+    let (deploys, request) = (&proxy.manager.deploys, placement.request);
+    let is_stop = exchange.route.operation == Operation::ContainerStop;
+    let full_id = full_id(&exchange);
+    match placement.deploy.as_deref() {
+        Some(member) if member.is_predecessor() && full_id.is_some() => {
+            let seconds = exchange.query()?.text("t").parse().ok();
+            let step = if is_stop {
+                DeployStep::AcknowledgeStop { seconds }
+            } else {
+                DeployStep::AcknowledgeRemoval
+            };
+            deploys
+                .acknowledge(request, step, &exchange.peer.caller)
+                .await
+                .map_err(from_manager)?;
+            return Ok(reply::status(StatusCode::NO_CONTENT));
+        }
+        member => {
+            full_id.map_or(Ok(()), |id| check_not_protected(proxy, id, &placement.name))?;
+            if is_stop && member.is_some_and(leaves_when_stopped) {
+                deploys.leave(request).await.map_err(from_manager)?;
+            }
+        }
+    }
+    let service = service_of(proxy, placement);
+    let reply = change_on_engine(proxy, exchange).await?;
+    // Next, `down` removes the networks and volumes, which hidden containers may still use.
+    if let Some(service) = service {
+        deploys.until_cleaned_up(&service).await;
+    }
+    Ok(reply)
+}
+
+fn check_not_protected(proxy: &Proxy, id: ContainerId, name: &str) -> Result<(), ApiError> {
+    let cluster = proxy.manager.cluster();
+    match protections(&cluster, clock::now()).find(|failure| failure.protected.contains(&id)) {
+        Some(failure) => Err(ApiError::conflict(format!(
+            "{name} is kept unless a request uses its name, because {}",
+            failure_message(failure)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the ID in the client's own path. In a team's request, the route has an ID even if the client sent a name.
+fn full_id(exchange: &Exchange) -> Option<ContainerId> {
+    let mut segments = exchange.request.uri().path().split('/');
+    segments.find_map(|segment| segment.parse().ok())
+}
+
+fn service_of(proxy: &Proxy, placement: &Placement) -> Option<ComposeService> {
+    let container = proxy.fleet.inventory.get(&placement.container?)?;
+    Some(ComposeService {
+        project: container.label(labels::COMPOSE_PROJECT)?,
+        name: container.label(labels::COMPOSE_SERVICE)?,
+        team: placement.team.clone(),
+    })
+}

@@ -1,0 +1,313 @@
+//! The steps of a deploy. A deploy has no record of its own: it consists of the placements that have a role in it.
+//!
+//! **Invariant**: one command decides the outcome for all containers of a service.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_model::deploy::{
+    Acknowledged, ComposeService, FailedDeploy, Member, NewSuccessor, Role, failed_name,
+    predecessor_name,
+};
+use flotilla_model::{Placement, RequestId};
+use serde::{Deserialize, Serialize};
+
+use crate::{Change, Cluster, Refusal, placements};
+
+/// The number of failed deploys that the state remembers.
+const MAX_FAILURES: usize = 64;
+
+/// A step of the deploy in which a placement takes part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeployStep {
+    /// The client has asked to stop the predecessor.
+    AcknowledgeStop {
+        /// The requested stop timeout.
+        seconds: Option<i32>,
+    },
+    /// The client has asked to remove the predecessor, which gives up its name.
+    AcknowledgeRemoval,
+    /// The successor is running.
+    Running,
+    /// The client is probably waiting for something, so its time begins again.
+    Extend,
+    /// The successors take over.
+    Succeed {
+        /// Those that are known to be healthy. The step is refused if there are others.
+        successors: BTreeSet<RequestId>,
+    },
+    /// The predecessors are restored.
+    Fail {
+        /// The cause.
+        reason: String,
+    },
+    /// The successor or restored container leaves the deploy. A successor's predecessor is removed.
+    Leave,
+}
+
+/// A placement with its part in a deploy.
+pub type Participant<'a> = (&'a Arc<Placement>, &'a Member);
+
+impl Cluster {
+    /// Returns true if any deploy is in progress.
+    pub fn has_deploys(&self) -> bool {
+        !self.index.deploys.is_empty()
+    }
+
+    /// Returns the containers in the deploys of a project, of any owner.
+    pub fn deploys_in<'a>(&'a self, project: &'a str) -> impl Iterator<Item = Participant<'a>> {
+        let first = (project.to_owned(), RequestId::from_bytes([0; 16]));
+        let from = self.index.deploys.range(first..);
+        from.take_while(move |(other, _)| other == project)
+            .filter_map(|(_, request)| self.in_deploy(*request))
+    }
+
+    /// Returns the containers in the deploy of a service.
+    pub fn deploy_of<'a>(
+        &'a self,
+        service: &'a ComposeService,
+    ) -> impl Iterator<Item = Participant<'a>> {
+        self.deploys_in(&service.project)
+            .filter(move |(_, member)| member.service == *service)
+    }
+
+    /// Returns a placement, if it takes part in a deploy.
+    pub fn in_deploy(&self, request: RequestId) -> Option<Participant<'_>> {
+        let placement = self.placement(request)?;
+        Some((placement, placement.deploy.as_deref()?))
+    }
+
+    /// Returns the last deploys that were rolled back, oldest first.
+    pub fn failed_deploys(&self) -> &[FailedDeploy] {
+        &self.failed_deploys
+    }
+}
+
+/// Gives their roles to a new placement and to the one that it replaces.
+pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor) {
+    let now = cluster.now;
+    let member = |role| {
+        Box::new(Member {
+            service: new.service.clone(),
+            replica: new.replica.clone(),
+            role,
+            stops_first: new.stops_first,
+            stop_seconds: None,
+            updated: now,
+        })
+    };
+    if let Some(replaced) = new
+        .replaces
+        .and_then(|replaced| cluster.placement(replaced))
+    {
+        let predecessor = |was_running| Role::Predecessor {
+            was_running,
+            acknowledged: Acknowledged::Create,
+        };
+        let role = match replaced.deploy.as_ref().map(|before| before.role) {
+            None => Some(predecessor(new.is_replaced_running)),
+            Some(Role::Restored { must_start }) => {
+                Some(predecessor(must_start || new.is_replaced_running))
+            }
+            Some(Role::Successor { .. }) => Some(Role::Outdated),
+            Some(Role::Predecessor { .. } | Role::Outdated | Role::Retired { .. }) => None,
+        };
+        if let Some(role) = role {
+            cluster.put(Placement {
+                deploy: Some(member(role)),
+                ..Placement::clone(replaced)
+            });
+        }
+    }
+    if let Some(placement) = cluster.placement(request) {
+        let deploy = Some(member(Role::Successor {
+            running_since: None,
+        }));
+        cluster.put(Placement {
+            deploy,
+            ..Placement::clone(placement)
+        });
+    }
+    // The predecessor may have had another successor before.
+    let mut replica = undecided(cluster, &new.service);
+    replica.retain(|(_, member)| member.replica == new.replica);
+    if replica.iter().any(|(_, member)| member.stops_first) {
+        for (placement, member) in replica {
+            store(
+                cluster,
+                placement,
+                Member {
+                    stops_first: true,
+                    ..member
+                },
+            );
+        }
+    }
+}
+
+/// Applies a step. It is refused if the placement no longer has the role that the step is about.
+pub(super) fn step(
+    cluster: &mut Cluster,
+    request: RequestId,
+    step: DeployStep,
+) -> Result<Change, Refusal> {
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    let stale = Refusal::DeployChanged {
+        name: placement.name.clone(),
+    };
+    let Some(mut member) = placement.deploy.take().map(|member| *member) else {
+        return Err(stale);
+    };
+    let is_undecided = member.is_undecided();
+    match (step, &mut member.role) {
+        (DeployStep::AcknowledgeStop { seconds }, Role::Predecessor { acknowledged, .. }) => {
+            *acknowledged = Acknowledged::Stop.max(*acknowledged);
+            member.stop_seconds = seconds;
+            store(cluster, placement, member);
+        }
+        (DeployStep::AcknowledgeRemoval, Role::Predecessor { acknowledged, .. }) => {
+            *acknowledged = Acknowledged::Removal;
+            rename(
+                cluster,
+                &mut placement,
+                predecessor_name(&member.replica, request),
+            );
+            store(cluster, placement, member);
+        }
+        (DeployStep::Running, Role::Successor { running_since }) => {
+            running_since.get_or_insert(cluster.now);
+            store(cluster, placement, member);
+        }
+        (DeployStep::Extend, _) if is_undecided => store(cluster, placement, member),
+        (DeployStep::Succeed { successors }, _)
+            if is_undecided && successors == successors_of(cluster, &member.service) =>
+        {
+            complete(cluster, undecided(cluster, &member.service));
+        }
+        (DeployStep::Fail { reason }, _) if is_undecided => {
+            roll_back(cluster, member.service, reason)
+        }
+        (DeployStep::Leave, Role::Successor { .. }) => {
+            let mut replica = undecided(cluster, &member.service);
+            replica.retain(|(_, other)| other.replica == member.replica);
+            complete(cluster, replica);
+        }
+        (DeployStep::Leave, Role::Restored { .. }) => cluster.put(placement),
+        _ => return Err(stale),
+    }
+    Ok(Change::Placement(request))
+}
+
+/// Allows clients to stop and remove a service's restored containers again.
+pub(super) fn unprotect(cluster: &mut Cluster, service: &ComposeService) -> Change {
+    for failure in Arc::make_mut(&mut cluster.failed_deploys) {
+        if failure.service == *service {
+            failure.protected.clear();
+        }
+    }
+    Change::Deploy
+}
+
+fn successors_of(cluster: &Cluster, service: &ComposeService) -> BTreeSet<RequestId> {
+    let successors = cluster
+        .deploy_of(service)
+        .filter(|(_, member)| member.is_successor());
+    successors.map(|(placement, _)| placement.request).collect()
+}
+
+fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, Member)> {
+    let members = cluster
+        .deploy_of(service)
+        .filter(|(_, member)| member.is_undecided());
+    members
+        .map(|(placement, member)| (Placement::clone(placement), member.clone()))
+        .collect()
+}
+
+/// Makes the successors ordinary containers, and retires the others.
+fn complete(cluster: &mut Cluster, members: Vec<(Placement, Member)>) {
+    for (placement, member) in members {
+        if member.is_successor() {
+            cluster.put(Placement {
+                deploy: None,
+                ..placement
+            });
+        } else {
+            let role = Role::Retired { has_failed: false };
+            store(cluster, placement, Member { role, ..member });
+        }
+    }
+}
+
+fn roll_back(cluster: &mut Cluster, service: ComposeService, reason: String) {
+    let members = undecided(cluster, &service);
+    let unswapped = members
+        .iter()
+        .filter(|(placement, member)| member.awaits_swap(&placement.name));
+    let unswapped: BTreeSet<_> = unswapped
+        .map(|(_, member)| member.replica.clone())
+        .collect();
+    let (old, new): (Vec<_>, Vec<_>) = members
+        .into_iter()
+        .partition(|(_, member)| member.is_predecessor());
+    let mut failure = FailedDeploy {
+        service,
+        reason,
+        successors: Vec::new(),
+        protected: Vec::new(),
+        at: cluster.now,
+    };
+    for (mut placement, member) in new {
+        // A container that is still being created is found by its reserved name.
+        if let Some(container) = placement.container {
+            failure.successors.push(container);
+            let name = failed_name(&member.replica, placement.request);
+            rename(cluster, &mut placement, name);
+        }
+        let role = Role::Retired { has_failed: true };
+        store(cluster, placement, Member { role, ..member });
+    }
+    for (mut placement, member) in old {
+        if unswapped.contains(&member.replica) {
+            failure
+                .protected
+                .extend(placement.container.iter().chain(&placement.past));
+        }
+        let was_running = matches!(
+            member.role,
+            Role::Predecessor {
+                was_running: true,
+                ..
+            }
+        );
+        let role = Role::Restored {
+            must_start: was_running && member.stops_first,
+        };
+        placement.successor = None;
+        rename(cluster, &mut placement, member.replica.clone());
+        store(cluster, placement, Member { role, ..member });
+    }
+    let failures = Arc::make_mut(&mut cluster.failed_deploys);
+    if failures.len() >= MAX_FAILURES {
+        failures.remove(0);
+    }
+    failures.push(failure);
+}
+
+/// Reserves another name, unless a user has taken it. Reconciliation renames the container on its engine.
+fn rename(cluster: &Cluster, placement: &mut Placement, name: String) {
+    if cluster.placement_named(&name).is_none() {
+        (placement.name, placement.renaming) = (name, None);
+    }
+}
+
+fn store(cluster: &mut Cluster, mut placement: Placement, mut member: Member) {
+    // The cluster would restart an exclusive container.
+    if placement.needs_fencing() && (member.must_stop() || member.is_retired()) {
+        placement.restarts.is_stopped = true;
+    }
+    member.updated = cluster.now;
+    placement.deploy = Some(Box::new(member));
+    cluster.put(placement);
+}

@@ -1,0 +1,183 @@
+//! A *deploy* replaces all containers of one Compose service, or none. See `docs/architecture/deploys.md`.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{ContainerId, RequestId, TeamName};
+
+/// A service of a Compose project.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ComposeService {
+    /// The project's name.
+    pub project: String,
+    /// The service's name.
+    pub name: String,
+    /// The owner of its containers.
+    pub team: Option<TeamName>,
+}
+
+/// A container's part in a deploy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The service that is being deployed.
+    pub service: ComposeService,
+    /// The replica's name, such as `shop-web-1`. It passes from the predecessor to the successor.
+    pub replica: String,
+    /// The container's role.
+    pub role: Role,
+    /// True if the replica's predecessor and successor cannot run at the same time.
+    pub stops_first: bool,
+    /// The stop timeout that the client has requested, in seconds.
+    pub stop_seconds: Option<i32>,
+    /// When the deploy last made progress with this container.
+    pub updated: Timestamp,
+}
+
+/// The role of a container in a deploy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// An old container. It is kept until the deploy has succeeded.
+    Predecessor {
+        /// True if it was running when the deploy began.
+        was_running: bool,
+        /// What the client believes.
+        acknowledged: Acknowledged,
+    },
+    /// A new container.
+    Successor {
+        /// When the leader first saw it running.
+        running_since: Option<Timestamp>,
+    },
+    /// A successor of an unfinished `up`, which the next `up` is replacing.
+    Outdated,
+    /// A predecessor after a failure, until it has its name back and runs again.
+    Restored {
+        /// True if the deploy has stopped it.
+        must_start: bool,
+    },
+    /// A container that is being removed.
+    Retired {
+        /// True for a successor after a failure.
+        has_failed: bool,
+    },
+}
+
+/// The last request for a predecessor that the cluster has acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Acknowledged {
+    /// The create of its successor.
+    Create,
+    /// Its stop.
+    Stop,
+    /// Its removal.
+    Removal,
+}
+
+/// How a new container joins a deploy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewSuccessor {
+    /// See [`Member::service`].
+    pub service: ComposeService,
+    /// See [`Member::replica`].
+    pub replica: String,
+    /// The container that it replaces. An additional replica has none.
+    pub replaces: Option<RequestId>,
+    /// True if that container is running.
+    pub is_replaced_running: bool,
+    /// See [`Member::stops_first`].
+    pub stops_first: bool,
+}
+
+/// A deploy that was rolled back. Its client may not know yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedDeploy {
+    /// The service.
+    pub service: ComposeService,
+    /// The cause, with the last log lines of the container that failed.
+    pub reason: String,
+    /// The successors.
+    pub successors: Vec<ContainerId>,
+    /// The predecessors that the client may be about to stop and remove. Those requests are refused.
+    pub protected: Vec<ContainerId>,
+    /// The time of the rollback.
+    pub at: Timestamp,
+}
+
+impl Member {
+    /// Returns true until the deploy has succeeded or failed.
+    pub const fn is_undecided(&self) -> bool {
+        matches!(
+            self.role,
+            Role::Predecessor { .. } | Role::Successor { .. } | Role::Outdated
+        )
+    }
+
+    /// Returns true for a new container.
+    pub const fn is_successor(&self) -> bool {
+        matches!(self.role, Role::Successor { .. })
+    }
+
+    /// Returns true for an old container of an undecided deploy.
+    pub const fn is_predecessor(&self) -> bool {
+        matches!(self.role, Role::Predecessor { .. })
+    }
+
+    /// Returns true for a container that is being removed.
+    pub const fn is_retired(&self) -> bool {
+        matches!(self.role, Role::Retired { .. })
+    }
+
+    /// Returns true while a failed deploy is being undone.
+    pub const fn is_rolling_back(&self) -> bool {
+        matches!(
+            self.role,
+            Role::Restored { .. } | Role::Retired { has_failed: true }
+        )
+    }
+
+    /// Returns true if Compose must not see the container.
+    pub fn is_hidden(&self) -> bool {
+        self.is_retired() || self.has_acknowledged(Acknowledged::Removal)
+    }
+
+    /// Returns true for a predecessor that has to stop now, so that its successor can start.
+    pub fn must_stop(&self) -> bool {
+        self.stops_first && self.has_acknowledged(Acknowledged::Stop)
+    }
+
+    /// Returns true if the container gets clients while it is healthy.
+    pub fn serves(&self) -> bool {
+        match self.role {
+            Role::Predecessor { .. } => !self.must_stop(),
+            Role::Successor { .. } => self.stops_first,
+            Role::Restored { .. } => true,
+            Role::Outdated | Role::Retired { .. } => false,
+        }
+    }
+
+    /// Returns true while Compose has yet to stop, remove or rename the container, which is called `name`.
+    pub fn awaits_swap(&self, name: &str) -> bool {
+        match self.role {
+            Role::Predecessor { .. } => !self.is_hidden(),
+            Role::Successor { .. } => name != self.replica,
+            Role::Outdated => true,
+            Role::Restored { .. } | Role::Retired { .. } => false,
+        }
+    }
+
+    fn has_acknowledged(&self, request: Acknowledged) -> bool {
+        matches!(self.role, Role::Predecessor { acknowledged, .. } if acknowledged >= request)
+    }
+}
+
+/// Returns the name of a predecessor while its successor has the replica's name.
+pub fn predecessor_name(replica: &str, request: RequestId) -> String {
+    format!("{replica}.old-{:.8}", request.to_string())
+}
+
+/// Returns the name of a successor after a failure.
+pub fn failed_name(replica: &str, request: RequestId) -> String {
+    format!("{replica}.failed-{:.8}", request.to_string())
+}
