@@ -78,6 +78,8 @@ pub const ENTRY: &str = "com.flotilla.entry";
 pub const UPDATE: &str = "com.flotilla.update";
 /// The container's policy for node failure: `move` or `hold`.
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
+/// What happens when a container becomes unhealthy: `restart` or `ignore`.
+pub const ON_UNHEALTHY: &str = "com.flotilla.on-unhealthy";
 /// The minimum number of replicas that must keep running while nodes are drained.
 pub const MIN_AVAILABLE: &str = "com.flotilla.min-available";
 /// `true` for a container or task that must never run twice, even during a network partition.
@@ -217,13 +219,14 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 18] = [
+const CONTAINER_LABELS: [&str; 19] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
     ENTRY,
     UPDATE,
     ON_NODE_LOSS,
+    ON_UNHEALTHY,
     MIN_AVAILABLE,
     EXCLUSIVE,
     SOCKET,
@@ -318,6 +321,7 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
     let reason = match (label, belongs_on(label), closest(label, SERVICE_LABELS)) {
         (CONSTRAINT, ..) => "use --constraint, or deploy.placement in a stack file".to_owned(),
         (UPDATE, ..) => "use --update-order, or deploy.update_config in a stack file".to_owned(),
+        (ON_UNHEALTHY, ..) => "a service always replaces its unhealthy tasks".to_owned(),
         (_, None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         _ => format!(
             "valid service labels are {}, {RESOURCE}",

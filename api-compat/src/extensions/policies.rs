@@ -117,6 +117,9 @@ impl Policies {
                 labels::MIN_AVAILABLE
             )));
         }
+        if let Some(word) = text(body, labels::ON_UNHEALTHY) {
+            restarts_when_unhealthy(&word)?;
+        }
         if let Some(word) = text(body, labels::EXCLUSIVE)
             && values::boolean(&word).is_none()
         {
@@ -306,6 +309,16 @@ impl Rules {
             )
         })
     }
+}
+
+/// Parses the label that decides whether an unhealthy container is restarted.
+pub fn restarts_when_unhealthy(word: &str) -> Result<bool, ApiError> {
+    values::keyword(word, &[("restart", true), ("ignore", false)]).ok_or_else(|| {
+        ApiError::bad_parameter(format!(
+            "label {}: `{word}` must be `restart` or `ignore`",
+            labels::ON_UNHEALTHY
+        ))
+    })
 }
 
 impl Policy {

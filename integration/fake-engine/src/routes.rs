@@ -127,6 +127,11 @@ impl Engine {
                 json(200, "null\n".to_owned())
             }
             ["containers", id, "start"] if post => empty(if self.start(id)? { 204 } else { 304 }),
+            ["containers", id, "restart"] if post => {
+                self.stop(id)?;
+                self.start(id)?;
+                empty(204)
+            }
             ["containers", id, "stop"] if post => empty(if self.stop(id)? { 204 } else { 304 }),
             ["containers", id, "rename"] if post => {
                 self.rename(id, &value(query, "name").unwrap_or_default())?;

@@ -743,6 +743,10 @@ impl Command {
             Self::RaiseFeatureLevel { level } => *level,
             Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
             Self::StepDeploy { .. } | Self::UnprotectRestored { .. } => DEPLOYS,
+            Self::Restart {
+                step: RestartStep::Unhealthy,
+                ..
+            } => DEPLOYS,
             Self::SetPolicy(policy) if policy.updates_start_first => DEPLOYS,
             Self::SetCreateSpec(new) if new.adopted_ingress.is_some() => DEPLOYS,
             Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,

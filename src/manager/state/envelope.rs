@@ -56,7 +56,7 @@ pub const TASK_PORTS: u32 = 10;
 pub const TIME_CHANGES: u32 = 10;
 /// The feature level that adds the owners of ports, changes of owners, users and the builders of teams.
 pub const OWNERS: u32 = 11;
-/// The feature level that adds ingress labels on containers, and deploys of Compose services.
+/// The feature level that adds ingress labels on containers, deploys of Compose services, and restarts of unhealthy containers.
 pub const DEPLOYS: u32 = 12;
 
 /// A command, with the facts that are needed to check and apply it.

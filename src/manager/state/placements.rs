@@ -433,6 +433,7 @@ pub(super) fn hold(
         disconnected_from: Vec::new(),
         if_lost,
         restarts: Restarts::default(),
+        health_restarts: None,
         original: None,
         at: cluster.now,
         version: 1,

@@ -5,7 +5,7 @@
 //! **Invariant**: events from an earlier run of the container are ignored.
 
 use api_compat::containers::restart_policy::RestartPolicy;
-use flotilla_model::{ContainerId, NodeId, Placement, RequestId, Restarts};
+use flotilla_model::{ContainerId, HealthRestarts, NodeId, Placement, RequestId, Restarts};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
@@ -24,6 +24,8 @@ pub enum RestartStep {
     Stopped,
     /// A client has changed its restart policy.
     Policy(RestartPolicy),
+    /// The container is about to be restarted because it is unhealthy. It need not be exclusive.
+    Unhealthy,
 }
 
 /// Explains why the exclusive container `what` cannot start or be rescheduled yet.
@@ -69,7 +71,17 @@ pub(super) fn restart(
             moves::put_changed(cluster, placement);
             return Ok(Change::Placement(request));
         }
-        RestartStep::Ended | RestartStep::RunsAgain | RestartStep::Stopped => {}
+        RestartStep::Unhealthy if is_of_this_run => {
+            let earlier = placement.health_restarts.as_deref().copied();
+            placement.health_restarts = Some(Box::new(HealthRestarts::after(earlier, now)));
+            placement.run = placement.run.saturating_add(1);
+            cluster.put(placement);
+            return Ok(Change::Placement(request));
+        }
+        RestartStep::Ended
+        | RestartStep::RunsAgain
+        | RestartStep::Stopped
+        | RestartStep::Unhealthy => {}
     }
     if placement.restarts != before {
         cluster.put(placement);

@@ -73,16 +73,21 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
             services::put_service(cluster, service);
         }
     }
-    let restarted = before
-        .placements
-        .values()
-        .filter(|it| it.restarts.since.or(it.restarts.due).is_some());
+    let restarted = before.placements.values().filter(|it| {
+        it.restarts.since.or(it.restarts.due).is_some() || it.health_restarts.is_some()
+    });
     for mut placement in restarted.map(|it| Placement::clone(it)) {
         let restarts = &mut placement.restarts;
         restarts
             .since
             .iter_mut()
             .chain(&mut restarts.due)
+            .chain(
+                placement
+                    .health_restarts
+                    .as_mut()
+                    .map(|restarts| &mut restarts.last),
+            )
             .for_each(shift);
         cluster.put(placement);
     }

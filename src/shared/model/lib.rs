@@ -25,6 +25,7 @@ mod certificate;
 mod container_ingress;
 mod endpoint;
 mod grant;
+mod health_restarts;
 mod host_options;
 mod ids;
 mod key;
@@ -58,6 +59,7 @@ pub use certificate::{
 pub use container_ingress::{AdoptedIngress, ContainerIngress};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
 pub use grant::{BadGrant, Grant};
+pub use health_restarts::HealthRestarts;
 pub use host_options::HostOptions;
 pub use ids::{
     BadId, BlobId, ClusterId, ContainerId, Digest, FileId, ManagerId, NetworkId, NodeId, NodeName,

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::deploy::Member;
 use crate::generic::Counts;
 use crate::{
-    BlobId, ContainerId, ContainerIngress, NetworkId, NodeId, OnNodeLoss, PortClaim, PortOrigin,
-    Realm, RequestId, Resources, Restarts, ServiceId, SocketRole, SocketScope, TaskId, TeamName,
-    Volume,
+    BlobId, ContainerId, ContainerIngress, HealthRestarts, NetworkId, NodeId, OnNodeLoss,
+    PortClaim, PortOrigin, Realm, RequestId, Resources, Restarts, ServiceId, SocketRole,
+    SocketScope, TaskId, TeamName, Volume,
 };
 
 /// The record that one container belongs on one node. It lasts from the reservation until the container is removed.
@@ -89,6 +89,9 @@ pub struct Placement {
     /// The restart state, if the cluster restarts the container instead of its engine.
     #[serde(default, skip_serializing_if = "Restarts::is_default")]
     pub restarts: Restarts,
+    /// Its restarts for being unhealthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_restarts: Option<Box<HealthRestarts>>,
     /// The container on a lost node that this one replaces, as long as that move can be cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Box<Original>>,

@@ -649,7 +649,10 @@ impl Host {
         let path = unversioned(&request.path);
         let Some(reference) = path
             .strip_prefix("/containers/")
-            .and_then(|rest| rest.strip_suffix("/start"))
+            .and_then(|rest| {
+                rest.strip_suffix("/start")
+                    .or(rest.strip_suffix("/restart"))
+            })
             .filter(|_| status.is_success())
         else {
             return;

@@ -19,6 +19,7 @@ mod sockets;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;
 pub(crate) mod term_state;
+mod unhealthy;
 
 use std::sync::Arc;
 

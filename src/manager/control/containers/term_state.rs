@@ -17,7 +17,7 @@ pub(crate) struct ContainerState {
     pub(crate) busy: InProgress<RequestId>,
     /// Containers that are being started. The networks that they join are in use.
     pub(crate) starting: InProgress<RequestId>,
-    /// Containers that a job is starting for the first time. A client's stop waits for that.
+    /// Containers that a job is starting without a restart policy, mostly for the first time. A client's stop waits for that.
     pub(crate) first_starts: InProgress<RequestId>,
     /// Request IDs that must not be used for another create, because an engine may still carry out an earlier one:
     /// those without a container when the term began, and those that could not be renewed after a create got no

@@ -53,6 +53,9 @@ impl Manager {
             Job::Restart { container, run } => {
                 Box::pin(self.rescheduler.restart(term, host, *container, *run)).await
             }
+            Job::RestartUnhealthy(id) => {
+                Box::pin(self.containers.restart_unhealthy(term, host, *id)).await
+            }
             Job::Deploy(job, id) => self.deploys.perform(term, host, *job, *id).await,
             Job::RemoveOrphan(id) => self.cleanup.remove_container(host, *id, false).await,
             Job::RevertRename(id) => self.containers.revert_rename(host, *id).await,

@@ -71,6 +71,13 @@ impl Host {
         }))
     }
 
+    /// Stops a container and starts it again.
+    pub fn restart_container(&self, container: Name<'_>) -> Pending<'_, ()> {
+        self.modify(container, |docker, id| async move {
+            docker.restart_container(&id, None).await
+        })
+    }
+
     /// Pauses a container.
     pub fn pause_container(&self, container: Name<'_>) -> Pending<'_, ()> {
         self.modify(container, |docker, id| async move {

@@ -23,6 +23,7 @@ pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::MIN_AVAILABLE,
     labels::NODE,
     labels::ON_NODE_LOSS,
+    labels::ON_UNHEALTHY,
     labels::PORT,
     labels::PROXY_PROTOCOL,
     labels::ROUTE,

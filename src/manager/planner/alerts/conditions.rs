@@ -210,6 +210,24 @@ impl Findings<'_> {
             );
             self.add(CONTAINER_LOOP, ("container", &name), &message);
         }
+        let unhealthy = view
+            .inventory
+            .containers()
+            .filter(|container| !container.is_healthy());
+        for placement in unhealthy.filter_map(|container| view.placement_of(container)) {
+            if placement
+                .health_restarts
+                .as_ref()
+                .is_some_and(|restarts| restarts.is_loop(view.now))
+                && view.is_up(placement.node)
+            {
+                let (name, node) = (&placement.name, view.node_name(placement.node));
+                let message = format!(
+                    "container {name} stays unhealthy on {node}, although it was restarted"
+                );
+                self.add(CONTAINER_LOOP, ("container", name), &message);
+            }
+        }
         for kill in oom_kills
             .iter()
             .filter(|it| view.now.duration_since(it.at) < EVENT_PERIOD)

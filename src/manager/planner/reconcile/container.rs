@@ -259,6 +259,7 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
         .or_else(|| first_start(view, container, placement))
         .or_else(|| changed(view, container, placement).map(Action::Commit))
         .or_else(|| create_spec_id(view, placement))
+        .or_else(|| super::unhealthy::action(view, container, placement))
 }
 
 /// Starts a container that the cluster created.

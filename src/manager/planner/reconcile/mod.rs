@@ -24,6 +24,7 @@ mod superseded;
 mod task_files;
 #[cfg(test)]
 mod tests;
+mod unhealthy;
 mod volume;
 mod volume_move;
 
@@ -47,6 +48,7 @@ pub use network::{image_of_checks, is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
 pub use service::{Backlogs, failed_task};
 pub use stray_volume::{StrayVerdict, has_lasting_user, replaced_stray, stray_verdict};
+pub use unhealthy::unhealthy_restart_delay;
 pub use volume::{is_volume_recorded_on, missing_volumes};
 
 /// Requeue interval for a container that is waiting for its predecessor.
@@ -105,6 +107,8 @@ pub enum Job {
         /// The run that has ended.
         run: u32,
     },
+    /// Restarts a container that is unhealthy.
+    RestartUnhealthy(ContainerId),
     /// Carries out a step of a deploy.
     Deploy(DeployJob, ContainerId),
     /// Removes the container of an abandoned create or a finished task, unless it has been started.
