@@ -96,6 +96,10 @@ pub enum Effect {
     Rebalanced,
     /// A volume without a standby copy moved to another node.
     MovedVolume,
+    /// Compose replaced the containers of a service.
+    Deployed,
+    /// Compose learned that its deploy was rolled back.
+    RolledBack,
     /// A message between managers was lost or duplicated at random.
     DisturbedMessage,
     /// A message between managers was dropped by a partition.
@@ -151,6 +155,8 @@ impl Effect {
             Self::ScaledUp,
             Self::Rebalanced,
             Self::MovedVolume,
+            Self::Deployed,
+            Self::RolledBack,
         ];
         if managers > 1 {
             expected.extend([

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::isolation::names::CLIENT_PREFIX;
 use crate::world::World;
 
+mod compose;
 mod files;
 mod images;
 mod networks;
@@ -23,6 +24,9 @@ mod prunes;
 mod services;
 mod volumes;
 
+pub(super) use compose::{
+    Behaviour, COMPOSE_PORT, COMPOSE_PROJECT, Compose, Interruption, Release,
+};
 pub(super) use files::PATHS;
 pub(super) use services::{ServiceMode, ServiceOptions};
 

@@ -29,6 +29,8 @@
 //! | `tag busybox it:1`, `rmi [-f] it:1` | image requests |
 //! | `service create web OPTIONS`, `service update web OPTIONS` | service requests, after `POST /swarm/init {}` |
 //! | `service scale web 5`, `service rollback web`, `service rm web`, `service ps web` | as in the Docker CLI |
+//! | `compose up 2 OPTIONS`, `compose down` | the requests of Compose, for version 2 of a service with a route |
+//! | `compose show` | prints its containers as the engines have them, and whether the ingress routes to them |
 //! | `POST /volumes/create {"Name":"data"}` | sends any request |
 //! | `GET /networks -> Name Driver` | also prints these fields of each element of the response; `.` prints all |
 //! | `as admin inspect web` | sends a request as this client; with three managers, `admin` uses the third |
@@ -38,6 +40,9 @@
 //! Container options: `sleep=2`, `cpus=1`, `gpus=2` (each engine has 4), `net=front`, `vol=data`, `port=8080` or
 //! `port=any`, `image=it:1`, `rm`, `restart` (the policy `unless-stopped`), `always` (that policy), `project=shop`,
 //! `exclusive`, and `leaves-data` (reschedule from a lost node without the volumes).
+//!
+//! Compose options: `replicas=3`, `cpus=1`, `volume`; `unchecked`, `sick` or `exits` instead of a health check that passes; and
+//! `killed=4` or `stalled=4`, for a client that ends or pauses for 20 seconds after this many requests.
 //!
 //! Service options:
 //!
@@ -89,6 +94,7 @@
 //! `FAULT` is `late 5s`, `slow 1s 1s` (`slow 0s 0s` takes no time at all), `reset`, `lost` or, for a removal, `long 5s`;
 //! see [`Fault`]. `CONDITION` is `cut`, `drops-requests`, `drops-responses`, `loss 15%`, `latency 300ms` or `works`.
 
+mod compose;
 mod services;
 mod site;
 
@@ -502,6 +508,7 @@ impl Runner {
             [verb @ ("start" | "stop"), name] => {
                 drop(client.verb(verb, name, &self.id_of(name)).await);
             }
+            ["compose", words @ ..] => compose::execute(client, words).await?,
             ["service", words @ ..] => services::execute(client, words).await?,
             ["network-create", name] => drop(client.create_network(name).await),
             ["network-rm", name] => drop(client.remove_network(name).await),

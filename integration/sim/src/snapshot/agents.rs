@@ -7,6 +7,7 @@ use fake_engine::agents::Agent;
 use flotilla_protocol::agent::{Kind, Phase, PublicKey};
 
 use crate::agents::require;
+use crate::client::COMPOSE_PORT;
 use crate::host::Host;
 use crate::world::World;
 
@@ -48,7 +49,12 @@ pub(crate) fn check_routes(world: &World, service: &str, replicas: usize) -> Res
         .iter()
         .map(|agent| agent.ingress().unwrap_or_default())
     {
-        let services = configuration.ports.iter().flat_map(|port| &port.services);
+        // The workload that deploys with Compose checks its own port.
+        let ports = configuration
+            .ports
+            .iter()
+            .filter(|port| port.id.number != COMPOSE_PORT);
+        let services = ports.flat_map(|port| &port.services);
         let routed: BTreeSet<_> = services
             .flat_map(|service| &service.backends)
             .filter(|backend| backend.accepts && backend.is_relayed)

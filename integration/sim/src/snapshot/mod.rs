@@ -3,6 +3,7 @@
 //! **Invariant**: engines are read directly, not through a manager's inventory.
 
 pub(super) mod agents;
+pub(super) mod deploys;
 pub(super) mod services;
 
 use std::sync::{Arc, LazyLock};

@@ -45,7 +45,8 @@ impl User {
     /// Stops or removes a task's container, bypassing the service API.
     async fn disrupt_task(&mut self) {
         let listed = self.client.list().await.unwrap_or_default();
-        let is_task = |name: &str| name.contains('.');
+        let is_task =
+            |name: &str| name.contains('.') && !name.contains(crate::client::COMPOSE_PROJECT);
         let Some((id, _)) = listed.into_iter().find(|(_, name)| is_task(name)) else {
             return;
         };

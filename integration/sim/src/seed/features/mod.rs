@@ -6,6 +6,7 @@
 mod agents;
 mod alerts;
 mod autoscaling;
+mod deploys;
 mod disks;
 mod image_collection;
 mod rebalancing;
@@ -55,11 +56,13 @@ pub enum Feature {
     VolumeMoves,
     /// Managers are restarted gracefully.
     GracefulShutdown,
+    /// Compose deploys good and broken releases, and is sometimes killed.
+    Deploys,
 }
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Rebalancing,
         Self::Agents,
         Self::KeyRotation,
@@ -70,6 +73,7 @@ impl Feature {
         Self::Autoscaling,
         Self::VolumeMoves,
         Self::GracefulShutdown,
+        Self::Deploys,
     ];
 
     /// Draws the features of a seed. Most seeds have few, which is cheap, and some have nearly all.
@@ -110,6 +114,7 @@ impl Feature {
             Self::Autoscaling => Box::new(autoscaling::Autoscaling(client)),
             Self::VolumeMoves => Box::new(volume_moves::VolumeMoves::new(client)),
             Self::GracefulShutdown => Box::new(shutdown::GracefulShutdown(client)),
+            Self::Deploys => Box::new(deploys::Deploys::new(client)),
         }
     }
 }

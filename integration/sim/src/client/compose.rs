@@ -1,0 +1,202 @@
+//! The requests of `docker compose up -d` and `down` for a project with one service.
+
+use std::time::Duration;
+
+use api_compat::extensions::labels;
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{Client, Reply, filter, nanos};
+
+/// The project's name. Other clients leave containers with its prefix alone.
+pub(crate) const COMPOSE_PROJECT: &str = "ops-app";
+/// The ingress port of its service.
+pub(crate) const COMPOSE_PORT: u16 = 8443;
+const NUMBER: &str = "com.docker.compose.container-number";
+
+/// One version of the service.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Release {
+    pub(crate) version: u64,
+    pub(crate) replicas: usize,
+    pub(crate) behaviour: Behaviour,
+    /// A writable volume makes the old containers stop first.
+    pub(crate) has_volume: bool,
+    pub(crate) cpus: f64,
+}
+
+/// What the containers of a release do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Behaviour {
+    Healthy,
+    /// They run, but have no health check.
+    Unchecked,
+    Unhealthy,
+    Exits,
+}
+
+/// What happens to the client after this many requests.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Interruption {
+    Killed(u64),
+    Stalled(u64, Duration),
+}
+
+/// One run of Compose.
+pub(crate) struct Compose<'a> {
+    client: &'a Client,
+    interruption: Option<Interruption>,
+    sent: u64,
+}
+
+impl<'a> Compose<'a> {
+    pub(crate) const fn new(client: &'a Client, interruption: Option<Interruption>) -> Self {
+        Self {
+            client,
+            interruption,
+            sent: 0,
+        }
+    }
+
+    /// Returns the number of containers that it has started.
+    pub(crate) async fn up(&mut self, release: Release) -> Result<usize, String> {
+        let before = self.list().await?;
+        for number in 1..=release.replicas {
+            let name = format!("{COMPOSE_PROJECT}-site-{number}");
+            let mut body = release.body(number);
+            let same_number = |listed: &&Value| listed["Labels"][NUMBER] == body["Labels"][NUMBER];
+            let old = match Vec::from_iter(before.iter().filter(same_number))[..] {
+                [] => {
+                    self.post(&format!("create?name={name}"), body).await?;
+                    continue;
+                }
+                [old] => old,
+                _ => return Err(format!("{name} is listed twice")),
+            };
+            if old["Labels"][labels::COMPOSE_CONFIG] == body["Labels"][labels::COMPOSE_CONFIG] {
+                continue;
+            }
+            body["Labels"][labels::COMPOSE_REPLACE] = name.as_str().into();
+            let new = self
+                .post(&format!("create?name={:.12}_{name}", id(old)), body)
+                .await?;
+            self.remove(old).await?;
+            self.post(&format!("{}/rename?name={name}", id(&new)), Value::Null)
+                .await?;
+        }
+        let mut stopped = self.list().await?;
+        stopped.retain(|listed| listed["State"] != "running");
+        for container in &stopped {
+            self.post(&format!("{}/start", id(container)), Value::Null)
+                .await?;
+        }
+        Ok(stopped.len())
+    }
+
+    /// Returns the number of containers that it has removed.
+    pub(crate) async fn down(&mut self) -> Result<usize, String> {
+        let all = self.list().await?;
+        for container in &all {
+            self.remove(container).await?;
+        }
+        Ok(all.len())
+    }
+
+    async fn list(&mut self) -> Result<Vec<Value>, String> {
+        let filter = filter(
+            "label",
+            &format!("{}={COMPOSE_PROJECT}", labels::COMPOSE_PROJECT),
+        );
+        let listed = self
+            .send(Method::GET, &format!("json?all=1&{filter}"), Value::Null)
+            .await?;
+        Ok(listed.as_array().cloned().unwrap_or_default())
+    }
+
+    async fn remove(&mut self, container: &Value) -> Result<Value, String> {
+        self.post(&format!("{}/stop", id(container)), Value::Null)
+            .await?;
+        self.send(
+            Method::DELETE,
+            &format!("{}?force=1", id(container)),
+            Value::Null,
+        )
+        .await
+    }
+
+    async fn post(&mut self, path: &str, body: Value) -> Result<Value, String> {
+        self.send(Method::POST, path, body).await
+    }
+
+    async fn send(&mut self, method: Method, path: &str, body: Value) -> Result<Value, String> {
+        let sent = self.sent;
+        self.sent += 1;
+        match self.interruption {
+            Some(Interruption::Killed(after)) if after == sent => return Err("killed".to_owned()),
+            Some(Interruption::Stalled(after, time)) if after == sent => {
+                tokio::time::sleep(time).await
+            }
+            _ => {}
+        }
+        let response = self
+            .client
+            .send(method.clone(), &format!("/containers/{path}"), body)
+            .await;
+        self.client
+            .world
+            .steps
+            .note(format!("compose: {method} {path}: {}", response.summary()));
+        match &response {
+            Reply::Received(status, body) if status.as_u16() < 400 => {
+                Ok(serde_json::from_slice(body).unwrap_or_default())
+            }
+            _ => Err(response.summary()),
+        }
+    }
+}
+
+impl Release {
+    /// Returns a healthy release with two replicas.
+    pub(crate) const fn new(version: u64) -> Self {
+        Self {
+            version,
+            replicas: 2,
+            behaviour: Behaviour::Healthy,
+            has_volume: false,
+            cpus: 0.0,
+        }
+    }
+
+    fn body(self, number: usize) -> Value {
+        let check = |result: &str| json!({"Test": ["CMD", result], "Interval": 1_000_000_000});
+        let (seconds, check) = match self.behaviour {
+            Behaviour::Healthy => ("100000", check("true")),
+            Behaviour::Unchecked => ("100000", Value::Null),
+            Behaviour::Unhealthy => ("100000", check("false")),
+            Behaviour::Exits => ("0.5", check("false")),
+        };
+        json!({
+            "Image": "busybox",
+            "Cmd": ["sleep", seconds],
+            "Healthcheck": check,
+            "Labels": {
+                labels::COMPOSE_PROJECT: COMPOSE_PROJECT,
+                labels::COMPOSE_SERVICE: "site",
+                labels::COMPOSE_CONFIG: self.version.to_string(),
+                NUMBER: number.to_string(),
+                labels::UPDATE: "start-first",
+                labels::ROUTE: "app.test",
+            },
+            "HostConfig": {
+                "NanoCpus": nanos(self.cpus),
+                "RestartPolicy": {"Name": "unless-stopped"},
+                "PortBindings": {"80/tcp": [{"HostPort": COMPOSE_PORT.to_string()}]},
+                "Binds": Vec::from_iter(self.has_volume.then(|| format!("{COMPOSE_PROJECT}-data:/data"))),
+            },
+        })
+    }
+}
+
+fn id(container: &Value) -> &str {
+    container["Id"].as_str().unwrap_or_default()
+}

@@ -1,0 +1,129 @@
+//! Compose deploys good and broken releases of a service with a route. It may be killed or stall after any request.
+//!
+//! **Invariant**: in the end, all replicas run one good version, which is not older than the last one that `up` confirmed.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raft_store::sim::SeededRng;
+use tokio::time::sleep;
+
+use super::{Phase, Workload};
+use crate::agents::require;
+use crate::client::{Behaviour, COMPOSE_PROJECT, Client, Compose, Interruption, Release};
+use crate::faults::Effect;
+use crate::focus::one_of;
+use crate::seed::{eventually, millis};
+use crate::snapshot::deploys::{replicas, routed};
+
+/// The number of requests in an `up` that replaces both replicas.
+const REQUESTS: u64 = 12;
+/// The time within which every ingress has the routes of a deploy, without faults.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(5);
+const LAST_VERSION: u64 = 100;
+
+pub(super) struct Deploys {
+    client: Client,
+    /// The versions that may run in the end.
+    acceptable: RefCell<BTreeSet<u64>>,
+}
+
+impl Deploys {
+    pub(super) fn new(client: Client) -> Self {
+        Self {
+            client,
+            acceptable: RefCell::default(),
+        }
+    }
+
+    async fn up(&self, release: Release, interruption: Option<Interruption>) -> Result<(), String> {
+        let steps = &self.client.world.steps;
+        steps.note(format!("compose: up {release:?} {interruption:?}"));
+        let started = Compose::new(&self.client, interruption).up(release).await;
+        let mut acceptable = self.acceptable.borrow_mut();
+        if started == Ok(release.replicas) {
+            acceptable.clear();
+        }
+        if matches!(release.behaviour, Behaviour::Healthy | Behaviour::Unchecked) {
+            acceptable.insert(release.version);
+        } else if acceptable.is_empty() {
+            steps.record_violation(format!("up has confirmed {release:?}"));
+        }
+        started.map(drop)
+    }
+
+    fn check_whole(&self) -> Result<(), String> {
+        let (found, acceptable) = (replicas(&self.client.world), self.acceptable.borrow());
+        let versions: BTreeSet<_> = found.iter().map(|replica| replica.version).collect();
+        let names = [1, 2].map(|number| format!("{COMPOSE_PROJECT}-site-{number}"));
+        let is_whole = found.iter().map(|replica| &replica.name).eq(&names)
+            && found.iter().all(|replica| replica.is_running)
+            && versions.len() == 1
+            && versions.is_subset(&acceptable);
+        require(
+            is_whole,
+            &format!("{found:?} is not one of the versions {acceptable:?}"),
+        )?;
+        let ids: BTreeSet<_> = found.into_iter().map(|replica| replica.id).collect();
+        let routed = routed(&self.client.world);
+        require(
+            routed.iter().all(|backends| *backends == ids),
+            &format!("{routed:?} get the clients of {ids:?}"),
+        )?;
+        require(
+            !self.client.world.seen().has_deploys(),
+            "a deploy has not ended",
+        )
+    }
+}
+
+impl Workload for Deploys {
+    fn deploy(&self) -> Phase<'_> {
+        Box::pin(self.up(Release::new(1), None))
+    }
+
+    fn exercise(&self, mut rng: SeededRng) -> Phase<'_> {
+        use Behaviour::{Exits, Healthy, Unchecked, Unhealthy};
+        Box::pin(async move {
+            let has_volume = rng.below(3) == 0;
+            let faults = &self.client.world.steps.faults;
+            for version in 2..4 + rng.below(4) {
+                sleep(millis(&mut rng, 4000)).await;
+                let behaviour = one_of(&mut rng, &[Healthy, Healthy, Unchecked, Unhealthy, Exits]);
+                let interruption = match rng.below(8) {
+                    0 | 1 => Some(Interruption::Killed(rng.below(REQUESTS))),
+                    2 => Some(Interruption::Stalled(
+                        rng.below(REQUESTS),
+                        millis(&mut rng, 30_000),
+                    )),
+                    _ => None,
+                };
+                match self
+                    .up(
+                        Release {
+                            behaviour,
+                            has_volume,
+                            ..Release::new(version)
+                        },
+                        interruption,
+                    )
+                    .await
+                {
+                    Ok(()) => faults.count(Effect::Deployed),
+                    Err(error) if error.contains("rolled back") => faults.count(Effect::RolledBack),
+                    Err(_) => {}
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn check(&self) -> Phase<'_> {
+        Box::pin(async {
+            self.check_whole()?;
+            self.up(Release::new(LAST_VERSION), None).await?;
+            eventually(ROUTING_TIMEOUT, || self.check_whole()).await
+        })
+    }
+}
