@@ -49,6 +49,7 @@ pub mod connect;
 pub mod contents;
 pub mod corruption;
 pub mod counter;
+pub mod deploys;
 pub mod fake_engine;
 pub mod flotilla;
 pub mod harness;

@@ -11,6 +11,7 @@ mod cli;
 mod crashes;
 mod dashboard;
 mod data_plane;
+mod deploys;
 mod differential;
 mod durability;
 mod fake_engine;
@@ -51,6 +52,7 @@ fn main() -> ExitCode {
         upgrades::suite(),
         loss::suite(),
         protection::suite(),
+        deploys::suite(),
         data_plane::suite(),
         overlay::suite(),
         hosts::suite(),

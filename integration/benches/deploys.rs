@@ -1,0 +1,124 @@
+//! Deploys three replicas with Compose under steady load. A fifth of the releases are broken, and a tenth of the clients are
+//! killed. No request may fail, and each deploy must leave one whole version. `DEPLOYS` sets their number.
+
+#![expect(clippy::disallowed_methods, reason = "benches measure real time")]
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use integration::bench::{self, Table};
+use integration::cluster::Cluster;
+use integration::deploys::{Shop, under_load};
+use integration::lab::{Host, Lab};
+
+const REPLICAS: usize = 3;
+const ROUNDS: usize = 11;
+/// The most seconds that the cluster may add to an `up` that changes nothing.
+const MAX_OVERHEAD: f64 = 0.3;
+
+fn main() -> ExitCode {
+    bench::in_lab(4, measure)
+}
+
+fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
+    let cluster = Cluster::of(&lab.endpoints()[..3], &[])?;
+    let shop = Shop::new(
+        cluster.docker(),
+        REPLICAS,
+        "networks: {default: {driver: overlay}}",
+    )?;
+    shop.deploy("v0")?;
+    unchanged(table, &shop, lab.host(3))?;
+    let deploys = std::env::var("DEPLOYS").map_or(Ok(100), |count| count.parse())?;
+    let hosts = Vec::from_iter(lab.hosts()[..3].iter().map(Host::address));
+    let mut seconds = Vec::new();
+    let served = under_load(&hosts, || {
+        (1..=deploys).try_for_each(|number| {
+            seconds.extend(deploy(&shop, number)?.map(|took| took.as_secs_f64()));
+            Ok(())
+        })
+    })?;
+    ensure!(
+        served
+            .versions
+            .iter()
+            .all(|version| version.starts_with('v')),
+        "{:?} have served",
+        served.versions
+    );
+    served
+        .failures
+        .iter()
+        .take(10)
+        .for_each(|failure| eprintln!("{failure}"));
+    table.part(
+        &format!("{deploys} deploys under load"),
+        ["requests", "", "result"],
+    );
+    table.at_most(
+        "failed requests",
+        &served.requests.to_string(),
+        "",
+        served.failures.len() as f64,
+        0.0,
+    );
+    table.row(
+        "median time of a good deploy",
+        "",
+        "",
+        &bench::time(bench::quantile(&mut seconds, 0.5)),
+    );
+    Ok(())
+}
+
+/// Returns how long `up` took, if the release was good and the client was not killed.
+fn deploy(shop: &Shop, number: u32) -> Result<Option<Duration>> {
+    match number % 10 {
+        3 => shop.deploy_broken(&format!("crash{number}"))?,
+        7 => shop.deploy_broken(&format!("sick{number}"))?,
+        5 => {
+            // Most requests are sent early, so the kills are closer together there.
+            let delay =
+                Duration::from_millis(150).mul_f64(1.45_f64.powf((number / 10 % 10).into()));
+            shop.kill_up(&format!("v{number}"), || {
+                std::thread::sleep(delay);
+                Ok(())
+            })?;
+            // This waits for a create that is still in progress.
+            shop.run("", "ps")?.ok()?;
+            shop.settled_version()?
+        }
+        _ => return Ok(Some(shop.deploy(&format!("v{number}"))?.took)),
+    };
+    Ok(None)
+}
+
+fn unchanged(table: &mut Table, shop: &Shop, single: &Host) -> Result<()> {
+    let alone = Shop::new(single.client(), REPLICAS, "services: {}")?;
+    alone.deploy("v0")?;
+    let up = |shop: &Shop| {
+        let output = shop.run("v0", "up -d")?;
+        ensure!(
+            output.code == 0 && !output.stderr.contains("Recreate"),
+            "{output:?}"
+        );
+        Ok(output.took.as_secs_f64())
+    };
+    let medians = bench::interleaved(
+        ROUNDS,
+        &mut [Box::new(|| up(&alone)), Box::new(|| up(shop))],
+    )?;
+    table.part(
+        "an unchanged `up -d`",
+        ["one engine", "cluster", "difference"],
+    );
+    table.at_most(
+        "seconds",
+        &bench::time(medians[0]),
+        &bench::time(medians[1]),
+        medians[1] - medians[0],
+        MAX_OVERHEAD,
+    );
+    alone.run("v0", "down")?.ok().map(drop)
+}

@@ -1,0 +1,60 @@
+//! Deploys with the stock Compose client: routes to containers, updates without downtime, and rollbacks.
+
+mod routes;
+mod unhealthy;
+mod updates;
+
+use anyhow::{Result, ensure};
+use integration::deploys::Served;
+use integration::harness::{Suite, case};
+use integration::lab::{Host, HostSpec, Lab, Spec};
+
+const OVERLAY: &str = "networks: {default: {driver: overlay}}\n";
+
+pub(crate) fn suite() -> Suite {
+    let cases = vec![
+        case(
+            "containers_share_ports_by_route_and_get_certificates",
+            routes::https,
+        ),
+        case("routes_follow_a_drain_and_a_lost_host", routes::moves),
+        case("routes_return_after_the_state_is_lost", routes::adoption),
+        case(
+            "good_and_broken_releases_lose_no_request",
+            updates::releases,
+        ),
+        case(
+            "calls_by_name_reach_only_healthy_containers",
+            updates::calls_by_name,
+        ),
+        case("a_writable_volume_makes_clients_wait", updates::stop_first),
+        case(
+            "a_killed_client_leaves_a_whole_version",
+            updates::killed_client,
+        ),
+        case("a_deploy_survives_its_leader", updates::killed_leader),
+        case(
+            "the_setting_covers_projects_without_labels",
+            updates::setting,
+        ),
+        case("an_unhealthy_container_is_restarted", unhealthy::restart),
+    ];
+    Suite::new(
+        "deploys",
+        Spec::hosts(2).and(HostSpec::default().containerd()),
+        cases,
+    )
+}
+
+fn addresses(lab: &Lab) -> Vec<&str> {
+    lab.hosts().iter().map(Host::address).collect()
+}
+
+/// Fails unless all requests succeeded, and exactly these versions responded.
+fn assert_served(served: &Served, versions: &[&str]) -> Result<()> {
+    ensure!(
+        served.failures.is_empty() && served.versions.iter().eq(versions),
+        "{served:?}"
+    );
+    Ok(())
+}

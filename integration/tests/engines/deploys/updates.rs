@@ -1,0 +1,187 @@
+//! Updates with `com.flotilla.update=start-first`, while clients keep sending requests.
+
+use std::collections::BTreeSet;
+use std::thread;
+
+use anyhow::{Result, anyhow, ensure};
+use integration::cluster::Cluster;
+use integration::compose::Project;
+use integration::deploys::{Shop, TIMEOUT, under_load};
+use integration::lab::Lab;
+use integration::managers::Managers;
+use integration::wait;
+
+use super::{OVERLAY, addresses, assert_served};
+
+/// The versions `slow…` keep Compose waiting before it starts `web`.
+const MIGRATION: &str = r#"
+services:
+  web:
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate:
+    image: busybox
+    stop_signal: SIGKILL
+    environment: [VERSION]
+    command: [sh, -c, "case $$VERSION in slow*) sleep 600; esac"]
+"#;
+
+pub(super) fn releases(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let shop = Shop::new(cluster.docker(), 3, MIGRATION)?;
+    shop.deploy("v1")?;
+    let served = under_load(
+        &[&lab.gateway(), lab.host(0).address(), lab.host(1).address()],
+        || {
+            shop.deploy("v2")?;
+            let error = shop.deploy_broken("crash")?;
+            ensure!(
+                error.contains("exited") && error.contains("starting crash"),
+                "{error}"
+            );
+            let error = shop.deploy_broken("sick")?;
+            ensure!(
+                error.contains("is unhealthy") && error.contains("404"),
+                "{error}"
+            );
+            Ok(())
+        },
+    )?;
+    assert_served(&served, &["v1", "v2"])?;
+    shop.run("v2", "stop")?.ok()?;
+    cluster.assert_output("ps -q", "")?;
+    shop.run("v2", "down")?.ok()?;
+    cluster.assert_output("ps -aq", "")
+}
+
+pub(super) fn calls_by_name(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let shop = Shop::new(cluster.docker(), 2, OVERLAY)?;
+    shop.deploy("v1")?;
+    cluster.ok("run -d --name caller --network shop_default busybox sh -c 'while sleep 0.1; do wget -qO- web:3000 2>&1; done'")?;
+    cluster.wait_for_output("logs -n 1 caller", "v1", TIMEOUT)?;
+    shop.deploy_broken("sick")?;
+    shop.deploy("v2")?;
+    cluster.wait_for_output("logs -n 1 caller", "v2", TIMEOUT)?;
+    let log = cluster.ok("logs caller")?;
+    let responses = BTreeSet::from_iter(log.lines());
+    ensure!(responses == ["v1", "v2"].into(), "{responses:?}");
+    Ok(())
+}
+
+pub(super) fn stop_first(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let overrides = "volumes: {data: {}}\nservices: {web: {volumes: ['data:/data']}}";
+    let shop = Shop::new(cluster.docker(), 1, overrides)?;
+    shop.deploy("v1")?;
+    let served = under_load(&[&lab.gateway(), lab.host(1).address()], || {
+        let output = shop.deploy("v2")?.stderr;
+        ensure!(
+            output.contains("because both could write to /data"),
+            "{output}"
+        );
+        shop.deploy_broken("crash")?;
+        shop.deploy("v2").map(drop)
+    })?;
+    assert_served(&served, &["v1", "v2"])?;
+    // The volume is never mounted twice.
+    let host = lab.host_named(&cluster.node_of("shop-web-1")?)?;
+    let mounts = "events --since 10m --until 0s --filter type=volume --filter volume=shop_data --format {{.Action}}";
+    let events = host.docker(&Vec::from_iter(mounts.split(' ')))?;
+    let events = Vec::from_iter(events.lines());
+    ensure!(
+        events.contains(&"unmount") && !events.windows(2).any(|pair| pair == ["mount"; 2]),
+        "{events:?}"
+    );
+    Ok(())
+}
+
+pub(super) fn killed_client(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let shop = Shop::new(cluster.docker(), 2, MIGRATION)?;
+    let migrating = || {
+        cluster.wait_for_output(
+            "inspect -f {{.State.Status}} shop-migrate-1",
+            "running",
+            TIMEOUT,
+        )
+    };
+    shop.deploy("v1")?;
+    let served = under_load(&[lab.host(0).address()], || {
+        // The next deploy need not wait for the rollback.
+        shop.kill_up("slow1", migrating)?;
+        shop.deploy("v2")?;
+        let before = shop.containers()?;
+        shop.kill_up("slow2", migrating)?;
+        cluster.ok("stop shop-migrate-1")?;
+        shop.settled_version()?;
+        ensure!(shop.containers()? == before, "{before:?} were not restored");
+        Ok(())
+    })?;
+    assert_served(&served, &["v1", "v2"])?;
+    shop.kill_up("slow3", migrating)?;
+    shop.run("slow3", "down")?.ok()?;
+    cluster.assert_output("ps -aq", "")?;
+    cluster.assert_output("network ls -q --filter name=shop", "")
+}
+
+/// The client uses a follower, which repeats the waiting start at the next leader.
+pub(super) fn killed_leader(lab: &Lab) -> Result<()> {
+    let mut managers = Managers::start(lab, 3)?;
+    let leader = managers.leader()?;
+    let follower = (leader + 1) % 3;
+    let shop = Shop::new(
+        managers.docker(follower),
+        1,
+        "services: {web: {healthcheck: {interval: 8s}}}",
+    )?;
+    shop.deploy("v1")?;
+    let served = under_load(&[lab.host(follower).address()], || {
+        thread::scope(|scope| {
+            let deploy = scope.spawn(|| shop.deploy("v2"));
+            wait::until_true("both versions to run", TIMEOUT, || {
+                Ok(shop
+                    .containers()?
+                    .iter()
+                    .filter(|line| line.contains(" running "))
+                    .count()
+                    == 2)
+            })?;
+            managers.kill(leader)?;
+            deploy
+                .join()
+                .map_err(|_| anyhow!("the deploy panicked"))??;
+            shop.deploy_broken("crash").map(drop)
+        })
+    })?;
+    assert_served(&served, &["v1", "v2"])
+}
+
+/// A finished job is simply replaced, and a container that its engine cannot start is rolled back.
+pub(super) fn setting(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::of(&lab.endpoints(), &["--update-order", "start-first"])?;
+    let file = |command: &str| {
+        format!(
+            "services:\n  job: {{image: busybox, command: echo {command}}}\n  \
+         worker: {{image: busybox, command: {command}, stop_signal: SIGKILL, ports: ['8080:80']}}"
+        )
+    };
+    let project = Project::new(&cluster, "queue", &file("sleep 600"))?;
+    project.ok("up -d")?;
+    cluster.ok("wait queue-job-1")?;
+    project.write("compose.yaml", &file("sleep 700"))?;
+    let output = project.run("up -d")?;
+    ensure!(
+        output.code == 0 && output.stderr.contains("host port 8080"),
+        "{output:?}"
+    );
+    project.write("compose.yaml", &file("missing"))?;
+    let error = project.run("up -d")?.error_text()?;
+    ensure!(
+        error.contains("rolled back") && error.contains("did not start"),
+        "{error}"
+    );
+    cluster.assert_output(
+        "inspect -f '{{.State.Status}} {{.Args}}' queue-worker-1",
+        "running [700]",
+    )
+}
