@@ -191,7 +191,7 @@ impl Cluster {
                 anonymous_volumes,
             } => moves::started(self, request, anonymous_volumes),
             Command::StepDeploy { request, step } => deploys::step(self, request, step),
-            Command::UnprotectRestored { service } => Ok(deploys::unprotect(self, &service)),
+            Command::NoticeRollback { service } => Ok(deploys::notice_rollback(self, &service)),
             Command::Restart { request, run, step } => restarts::restart(self, request, run, step),
             Command::InvalidateCreateSpec { request, leaves } => {
                 moves::invalidate_create_spec(self, request, leaves)

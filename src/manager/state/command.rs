@@ -626,9 +626,9 @@ pub enum Command {
         /// The step.
         step: DeployStep,
     },
-    /// Ends the protection of the containers that a failed deploy has restored.
-    UnprotectRestored {
-        /// Their service.
+    /// Records that Compose has listed a project since a deploy was rolled back.
+    NoticeRollback {
+        /// The service of that deploy.
         service: ComposeService,
     },
     /// Enables swarm mode, or changes the swarm's spec.
@@ -742,7 +742,7 @@ impl Command {
         match self {
             Self::RaiseFeatureLevel { level } => *level,
             Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
-            Self::StepDeploy { .. } | Self::UnprotectRestored { .. } => DEPLOYS,
+            Self::StepDeploy { .. } | Self::NoticeRollback { .. } => DEPLOYS,
             Self::Restart {
                 step: RestartStep::Unhealthy,
                 ..

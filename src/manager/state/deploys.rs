@@ -2,14 +2,14 @@
 //!
 //! **Invariant**: one command decides the outcome for all containers of a service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::deploy::{
     Acknowledged, ComposeService, FailedDeploy, Member, NewSuccessor, Role, failed_name,
     predecessor_name,
 };
-use flotilla_model::{Placement, RequestId};
+use flotilla_model::{ContainerId, Placement, RequestId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Change, Cluster, Refusal, placements};
@@ -42,7 +42,9 @@ pub enum DeployStep {
         /// The cause.
         reason: String,
     },
-    /// The successor or restored container leaves the deploy. A successor's predecessor is removed.
+    /// Like `Fail`, because a client has asked to stop the successor.
+    Interrupt,
+    /// The restored container becomes an ordinary one.
     Leave,
 }
 
@@ -183,15 +185,15 @@ pub(super) fn step(
         (DeployStep::Succeed { successors }, _)
             if is_undecided && successors == successors_of(cluster, &member.service) =>
         {
-            complete(cluster, undecided(cluster, &member.service));
+            complete(cluster, &member.service);
         }
         (DeployStep::Fail { reason }, _) if is_undecided => {
-            roll_back(cluster, member.service, reason)
+            roll_back(cluster, member.service, reason, BTreeMap::new())
         }
-        (DeployStep::Leave, Role::Successor { .. }) => {
-            let mut replica = undecided(cluster, &member.service);
-            replica.retain(|(_, other)| other.replica == member.replica);
-            complete(cluster, replica);
+        (DeployStep::Interrupt, Role::Successor { .. }) => {
+            let reason = format!("the new {} was stopped", member.replica);
+            let redirects = redirects(cluster, &member.service);
+            roll_back(cluster, member.service, reason, redirects);
         }
         (DeployStep::Leave, Role::Restored { .. }) => cluster.put(placement),
         _ => return Err(stale),
@@ -199,11 +201,12 @@ pub(super) fn step(
     Ok(Change::Placement(request))
 }
 
-/// Allows clients to stop and remove a service's restored containers again.
-pub(super) fn unprotect(cluster: &mut Cluster, service: &ComposeService) -> Change {
+/// Records that no client of a service's failed deploys is expected to continue.
+pub(super) fn notice_rollback(cluster: &mut Cluster, service: &ComposeService) -> Change {
     for failure in Arc::make_mut(&mut cluster.failed_deploys) {
         if failure.service == *service {
             failure.protected.clear();
+            failure.is_unnoticed = false;
         }
     }
     Change::Deploy
@@ -226,8 +229,8 @@ fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, Mem
 }
 
 /// Makes the successors ordinary containers, and retires the others.
-fn complete(cluster: &mut Cluster, members: Vec<(Placement, Member)>) {
-    for (placement, member) in members {
+fn complete(cluster: &mut Cluster, service: &ComposeService) {
+    for (placement, member) in undecided(cluster, service) {
         if member.is_successor() {
             cluster.put(Placement {
                 deploy: None,
@@ -240,7 +243,25 @@ fn complete(cluster: &mut Cluster, members: Vec<(Placement, Member)>) {
     }
 }
 
-fn roll_back(cluster: &mut Cluster, service: ComposeService, reason: String) {
+/// Returns the predecessor of each successor.
+fn redirects(cluster: &Cluster, service: &ComposeService) -> BTreeMap<ContainerId, ContainerId> {
+    let successors = cluster
+        .deploy_of(service)
+        .filter(|(_, member)| member.is_successor());
+    let pairs = successors.filter_map(|(placement, member)| {
+        let mut all = cluster.deploy_of(service);
+        let old = all.find(|(_, other)| other.is_predecessor() && other.replica == member.replica);
+        Some((placement.container?, old?.0.container?))
+    });
+    pairs.collect()
+}
+
+fn roll_back(
+    cluster: &mut Cluster,
+    service: ComposeService,
+    reason: String,
+    redirects: BTreeMap<ContainerId, ContainerId>,
+) {
     let members = undecided(cluster, &service);
     let unswapped = members
         .iter()
@@ -256,6 +277,8 @@ fn roll_back(cluster: &mut Cluster, service: ComposeService, reason: String) {
         reason,
         successors: Vec::new(),
         protected: Vec::new(),
+        is_unnoticed: redirects.is_empty() && !new.iter().any(|(_, member)| member.is_on_trial()),
+        redirects,
         at: cluster.now,
     };
     for (mut placement, member) in new {

@@ -1,5 +1,7 @@
 //! A *deploy* replaces all containers of one Compose service, or none. See `docs/architecture/deploys.md`.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -101,6 +103,11 @@ pub struct FailedDeploy {
     pub successors: Vec<ContainerId>,
     /// The predecessors that the client may be about to stop and remove. Those requests are refused.
     pub protected: Vec<ContainerId>,
+    /// True if the client has started no successor, so that it may find the old containers running and report success.
+    pub is_unnoticed: bool,
+    /// Set if a client has ended the deploy by stopping a successor. Its requests for each successor then apply to the restored
+    /// predecessor.
+    pub redirects: BTreeMap<ContainerId, ContainerId>,
     /// The time of the rollback.
     pub at: Timestamp,
 }
@@ -117,6 +124,16 @@ impl Member {
     /// Returns true for a new container.
     pub const fn is_successor(&self) -> bool {
         matches!(self.role, Role::Successor { .. })
+    }
+
+    /// Returns true for a successor that has been started.
+    pub const fn is_on_trial(&self) -> bool {
+        matches!(
+            self.role,
+            Role::Successor {
+                running_since: Some(_)
+            }
+        )
     }
 
     /// Returns true for an old container of an undecided deploy.
@@ -175,6 +192,12 @@ impl Member {
 /// Returns the name of a predecessor while its successor has the replica's name.
 pub fn predecessor_name(replica: &str, request: RequestId) -> String {
     format!("{replica}.old-{:.8}", request.to_string())
+}
+
+/// Returns true if a name has the form of a [`predecessor_name`].
+pub fn is_predecessor_name(name: &str) -> bool {
+    name.rsplit_once(".old-")
+        .is_some_and(|(_, id)| id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Returns the name of a successor after a failure.

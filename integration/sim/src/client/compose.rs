@@ -58,9 +58,9 @@ impl<'a> Compose<'a> {
         }
     }
 
-    /// Returns the number of containers that it has started.
-    pub(crate) async fn up(&mut self, release: Release) -> Result<usize, String> {
-        let before = self.list().await?;
+    /// Creates or replaces the containers, and starts them.
+    pub(crate) async fn up(&mut self, release: Release) -> Result<(), String> {
+        let before = self.list(labels::COMPOSE_CONFIG).await?;
         for number in 1..=release.replicas {
             let name = format!("{COMPOSE_PROJECT}-site-{number}");
             let mut body = release.body(number);
@@ -84,28 +84,32 @@ impl<'a> Compose<'a> {
             self.post(&format!("{}/rename?name={name}", id(&new)), Value::Null)
                 .await?;
         }
-        let mut stopped = self.list().await?;
+        let mut stopped = self.list(labels::COMPOSE_ONE_OFF).await?;
         stopped.retain(|listed| listed["State"] != "running");
         for container in &stopped {
             self.post(&format!("{}/start", id(container)), Value::Null)
                 .await?;
         }
-        Ok(stopped.len())
+        Ok(())
     }
 
-    /// Returns the number of containers that it has removed.
-    pub(crate) async fn down(&mut self) -> Result<usize, String> {
-        let all = self.list().await?;
+    /// Stops and removes the containers.
+    pub(crate) async fn down(&mut self) -> Result<(), String> {
+        let all = self.list(labels::COMPOSE_CONFIG).await?;
         for container in &all {
             self.remove(container).await?;
         }
-        Ok(all.len())
+        Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Value>, String> {
+    /// Lists the project's containers that have this label.
+    async fn list(&mut self, label: &str) -> Result<Vec<Value>, String> {
         let filter = filter(
             "label",
-            &format!("{}={COMPOSE_PROJECT}", labels::COMPOSE_PROJECT),
+            &format!(
+                "{}={COMPOSE_PROJECT}%22,%22{label}",
+                labels::COMPOSE_PROJECT
+            ),
         );
         let listed = self
             .send(Method::GET, &format!("json?all=1&{filter}"), Value::Null)
@@ -182,6 +186,7 @@ impl Release {
             "Labels": {
                 labels::COMPOSE_PROJECT: COMPOSE_PROJECT,
                 labels::COMPOSE_SERVICE: "site",
+                labels::COMPOSE_ONE_OFF: "False",
                 labels::COMPOSE_CONFIG: self.version.to_string(),
                 NUMBER: number.to_string(),
                 labels::UPDATE: "start-first",

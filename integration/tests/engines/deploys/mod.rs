@@ -32,6 +32,10 @@ pub(crate) fn suite() -> Suite {
             "a_killed_client_leaves_a_whole_version",
             updates::killed_client,
         ),
+        case(
+            "a_rollback_restores_uploaded_files",
+            updates::uploaded_files,
+        ),
         case("a_deploy_survives_its_leader", updates::killed_leader),
         case(
             "the_setting_covers_projects_without_labels",

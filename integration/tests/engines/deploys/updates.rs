@@ -95,6 +95,23 @@ pub(super) fn stop_first(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// Both versions share the volume that holds a writable bind mount's files.
+pub(super) fn uploaded_files(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = "services: {app: {image: busybox, command: sh /app/run, stop_signal: SIGKILL, volumes: ['./app:/app'], \
+        labels: {com.flotilla.update: start-first}}}";
+    let project = Project::new(&cluster, "files", file)?;
+    project.write("app/run", "sleep 600")?;
+    project.ok("up -d")?;
+    project.write("app/run", "echo a typo; exit 2")?;
+    let error = project.run("up -d")?.error_text()?;
+    ensure!(error.contains("a typo"), "{error}");
+    cluster.assert_output("exec files-app-1 cat /app/run", "sleep 600")?;
+    project.write("app/run", "sleep 700")?;
+    project.ok("up -d")?;
+    cluster.assert_output("exec files-app-1 cat /app/run", "sleep 700")
+}
+
 pub(super) fn killed_client(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let shop = Shop::new(cluster.docker(), 2, MIGRATION)?;

@@ -37,7 +37,11 @@ impl Deploys {
     }
 
     /// Commits a step, unless the deploy has ended meanwhile.
-    async fn step_unless_ended(&self, request: RequestId, step: DeployStep) -> Result<(), Error> {
+    pub async fn step_unless_ended(
+        &self,
+        request: RequestId,
+        step: DeployStep,
+    ) -> Result<(), Error> {
         match self
             .core
             .commit(Command::StepDeploy { request, step })

@@ -25,24 +25,24 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_hours(7);
 
 impl Deploys {
     /// Waits until a project has one container for each replica. Every Compose command begins with a list, so the requests that
-    /// follow are not those of a client whose deploy was rolled back.
-    pub async fn before_list(&self, project: &str, caller: &Caller) {
+    /// follow are not those of a client whose deploy was rolled back. Returns the error for such a client, if it has had none yet.
+    pub async fn before_list(&self, project: &str, caller: &Caller) -> Option<String> {
         let is_stable =
             || !requests::is_in_transition(&self.core.cluster(), caller, project, clock::now());
         let _ = tokio::time::timeout(LIST_TIMEOUT, poll_until(POLL_INTERVAL, is_stable)).await;
         let cluster = self.core.cluster();
-        let services =
-            requests::protections(&cluster, clock::now()).map(|failure| failure.service.clone());
-        let own: Vec<_> = services
-            .filter(|service| service.project == project && caller.sees(service.team.as_ref()))
-            .collect();
-        for service in own {
-            self.core.log_failure(
-                self.core
-                    .commit(Command::UnprotectRestored { service })
-                    .await,
-            );
+        let mut failures = Vec::from_iter(requests::unnoticed_failures(&cluster, clock::now()));
+        failures.retain(|failure| {
+            failure.service.project == project && caller.sees(failure.service.team.as_ref())
+        });
+        for failure in &failures {
+            let service = failure.service.clone();
+            self.core
+                .log_failure(self.core.commit(Command::NoticeRollback { service }).await);
         }
+        failures
+            .last()
+            .map(|failure| requests::failure_message(failure))
     }
 
     /// Acknowledges the stop or the removal of a predecessor. Returns once it has stopped and given up its name, as far as the
@@ -72,29 +72,30 @@ impl Deploys {
         .await
     }
 
-    /// Takes a container out of its deploy.
-    pub async fn leave(&self, request: RequestId) -> Result<(), Error> {
-        self.core
-            .commit(Command::StepDeploy {
-                request,
-                step: DeployStep::Leave,
-            })
-            .await
-            .map(drop)
-    }
-
-    /// Rolls back the deploy of a successor.
-    pub async fn roll_back(&self, request: RequestId, reason: String) -> Result<(), Error> {
-        self.step_unless_ended(request, DeployStep::Fail { reason })
-            .await
-    }
-
     /// Waits until no predecessor runs that has to stop first.
     pub async fn until_startable(&self, service: &ComposeService) -> Result<(), Error> {
         self.wait(STOP_TIMEOUT, |view| {
             !requests::has_stopping_predecessor(view, service)
         })
-        .await
+        .await?;
+        // A keeper that has stopped one for a copy of its volume would start it again.
+        let cluster = self.core.cluster();
+        let stopped = Vec::from_iter(
+            cluster
+                .deploy_of(service)
+                .filter(|(_, member)| member.must_stop()),
+        );
+        for (placement, _) in stopped {
+            if let Some((host, id)) = self
+                .core
+                .fleet
+                .host(&placement.node)
+                .zip(placement.container)
+            {
+                self.core.keep_stopped(&host, id).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits for the outcome of a started successor's deploy, unless the client has more successors to start.
@@ -108,14 +109,13 @@ impl Deploys {
                 .in_deploy(request)
                 .is_some_and(|(_, member)| member.is_successor())
         };
-        if self
-            .core
-            .view(|view| is_open(view) && requests::has_unstarted_successor(view, service))
-        {
-            return Ok(());
+        let may_continue = |view: &View<'_>| {
+            !is_open(view) || requests::has_unstarted_successor(view, service, request)
+        };
+        self.wait(OUTCOME_TIMEOUT, may_continue).await?;
+        if !self.core.view(is_open) {
+            self.until_cleaned_up(service).await;
         }
-        self.wait(OUTCOME_TIMEOUT, |view| !is_open(view)).await?;
-        self.until_cleaned_up(service).await;
         Ok(())
     }
 

@@ -94,6 +94,15 @@ impl Files {
             let refresh = match seen.map(|container| container.state) {
                 None | Some(RunState::Created) => Refresh::Always,
                 Some(state) if state.is_up() => return Ok(()),
+                // Its failed successor has put its own files into the volumes that they share.
+                Some(_)
+                    if placement
+                        .deploy
+                        .as_ref()
+                        .is_some_and(|member| member.is_rolling_back()) =>
+                {
+                    Refresh::Always
+                }
                 Some(_) => Refresh::Never,
             };
             for mount in self.mounts_of(placement).await? {

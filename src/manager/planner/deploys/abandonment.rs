@@ -3,14 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::containers::compose;
 use api_compat::extensions::labels;
 use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_state::{DeployStep, Participant};
 use jiff::SignedDuration;
 
-use super::project_containers;
+use super::{COMPLETED, depends_on, is_hook, project_containers};
 use crate::reconcile::Progress;
 use crate::view::View;
 
@@ -87,19 +86,12 @@ fn is_creating(view: &View<'_>, progress: &Progress<'_>, members: &[Participant<
 /// Returns true if Compose may be waiting for a container of the project: for a request, a hook, a migration or a health check.
 fn is_waiting(view: &View<'_>, progress: &Progress<'_>, service: &ComposeService) -> bool {
     let containers = project_containers(view, service);
-    let unstarted = containers
-        .iter()
-        .filter(|container| container.state == RunState::Created);
-    let dependencies: Vec<_> = unstarted
-        .filter_map(|container| container.label(labels::COMPOSE_DEPENDS_ON))
-        .collect();
     let is_awaited = |container: &Container, condition: &str| {
         let name = container.label(labels::COMPOSE_SERVICE).unwrap_or_default();
-        let prefix = format!("{name}:{condition}");
-        dependencies
+        let mut unstarted = containers
             .iter()
-            .flat_map(|list| list.split(','))
-            .any(|dependency| dependency.starts_with(&prefix))
+            .filter(|other| other.state == RunState::Created);
+        unstarted.any(|other| depends_on(other, &name, condition))
     };
     let is_successor = |container: &Container| {
         let found = container
@@ -108,8 +100,8 @@ fn is_waiting(view: &View<'_>, progress: &Progress<'_>, service: &ComposeService
         found.is_some_and(|(_, member)| member.is_successor())
     };
     let is_working = |container: &Container| {
-        compose::is_hook(|name| container.label(name).is_some())
-            || is_awaited(container, "service_completed_successfully")
+        is_hook(container)
+            || is_awaited(container, COMPLETED)
             || (container.health() == "starting"
                 && (is_successor(container) || is_awaited(container, "service_healthy")))
     };

@@ -12,7 +12,9 @@ use flotilla_model::deploy::{ComposeService, NewSuccessor};
 use flotilla_model::{BlobId, NodeId, Placement, PortOrigin, RequestId};
 use flotilla_state::Reservation;
 
-use super::{requests, running_replicas, version};
+use super::{
+    COMPLETED, depends_on, observed, project_containers, requests, running_replicas, version,
+};
 use crate::scheduler::successor::predecessor_in;
 use crate::scheduler::{Choice, CreateInput, Random, Scheduler, Unplaceable, node_claims};
 use crate::view::{Image, View};
@@ -136,7 +138,7 @@ fn check_replaced_exists(view: &View<'_>, input: &CreateInput<'_>) -> Result<(),
     }
 }
 
-/// Returns how the container joins a deploy. There is none for a service that has nothing running, such as a finished job.
+/// Returns how the container joins a deploy. There is none for a job, or for a service that has nothing running.
 fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
     input.start_first?;
     let (wanted, name) = (input.wanted, input.name.as_deref()?);
@@ -145,6 +147,12 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
         name: wanted.label(labels::COMPOSE_SERVICE)?.to_owned(),
         team: input.caller.team.clone(),
     };
+    if project_containers(view, &service)
+        .iter()
+        .any(|other| depends_on(other, &service.name, COMPLETED))
+    {
+        return None;
+    }
     let running = running_replicas(view, &service);
     let is_underway = view
         .cluster
@@ -174,6 +182,7 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
             .any(|claim| ingress.opens(&claim.port))
     });
     let is_replaced_running = replaced.should_be_running()
+        || is_stopped_for_dependency(view, input, &replaced)
         || running
             .iter()
             .any(|other| replaced.container == Some(other.id));
@@ -194,6 +203,9 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
 fn obstacle(view: &View<'_>, input: &CreateInput<'_>, replaced: &Placement) -> Option<String> {
     if let Some(why) = &input.start_first?.obstacle {
         return Some(why.clone());
+    }
+    if is_stopped_for_dependency(view, input, replaced) {
+        return Some("it restarts with a service that it depends on".to_owned());
     }
     if replaced.if_lost.exclusive.is_some() {
         return Some("it is exclusive".to_owned());
@@ -224,4 +236,20 @@ fn obstacle(view: &View<'_>, input: &CreateInput<'_>, replaced: &Placement) -> O
         .check_quota(input.caller.team.as_ref(), view.claim(input.wanted));
     (input.keeps_replaced && quota.is_err())
         .then(|| "the team's quota is too small for both".to_owned())
+}
+
+/// Returns true if Compose has stopped the container already, as it does for `restart: true` in `depends_on`.
+fn is_stopped_for_dependency(
+    view: &View<'_>,
+    input: &CreateInput<'_>,
+    replaced: &Placement,
+) -> bool {
+    let dependencies = input
+        .wanted
+        .label(labels::COMPOSE_DEPENDS_ON)
+        .unwrap_or_default();
+    dependencies
+        .split(',')
+        .any(|dependency| dependency.ends_with(":true"))
+        && observed(view, replaced).is_some_and(|container| container.was_stopped_by_signal())
 }

@@ -113,7 +113,7 @@ fn on_reachable_node(
         }
         Role::Restored { .. } if !is_renamed => None,
         Role::Restored { must_start: true } => {
-            (!has_failed_successor(view, member)).then(|| run(DeployJob::Restart, container))
+            (!waits_for_successor(view, placement)).then(|| run(DeployJob::Restart, container))
         }
         Role::Restored { must_start: false } => Some(commit(DeployStep::Leave, placement)),
     }
@@ -125,9 +125,20 @@ fn on_lost_node(view: &View<'_>, placement: &Placement, member: &Member) -> Vec<
         .cluster
         .node(placement.node)
         .is_some_and(|node| node.confirmed_lost);
+    // Its predecessor cannot run or move until this node is back or fenced.
+    let is_restored_here = || {
+        view.cluster
+            .deploy_of(&member.service)
+            .any(|(other, part)| {
+                part.replica == member.replica
+                    && matches!(part.role, Role::Restored { .. })
+                    && other.node == placement.node
+                    && other.if_lost.exclusive.is_some()
+            })
+    };
     match member.role {
         // The engine removes it when its node returns.
-        Role::Retired { .. } if is_off || !placement.needs_fencing() => {
+        Role::Retired { .. } if is_off || !placement.needs_fencing() || is_restored_here() => {
             let hide = placement.container.map(Action::Reclassify);
             [Action::Commit(Command::Remove { request })]
                 .into_iter()
@@ -146,6 +157,16 @@ fn on_lost_node(view: &View<'_>, placement: &Placement, member: &Member) -> Vec<
         }
         _ => Vec::new(),
     }
+}
+
+/// Returns true for a container that had to stop for a successor which may still run. A node that has returned removes such a
+/// successor before it becomes ready.
+pub(crate) fn waits_for_successor(view: &View<'_>, placement: &Placement) -> bool {
+    placement.deploy.as_ref().is_some_and(|member| {
+        let may_run =
+            || has_failed_successor(view, member) || !view.cluster.is_ready(placement.node);
+        member.must_stop() || (member.role == Role::Restored { must_start: true } && may_run())
+    })
 }
 
 fn has_failed_successor(view: &View<'_>, member: &Member) -> bool {

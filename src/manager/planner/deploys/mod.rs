@@ -16,6 +16,7 @@ pub mod requests;
 
 use std::sync::Arc;
 
+use api_compat::containers::compose;
 use api_compat::extensions::labels;
 use flotilla_model::Placement;
 use flotilla_model::deploy::ComposeService;
@@ -25,7 +26,10 @@ use crate::view::View;
 
 pub use admission::{Placed, StartFirst};
 pub use jobs::DeployJob;
-pub(crate) use jobs::{actions, rename};
+pub(crate) use jobs::{actions, rename, waits_for_successor};
+
+/// The condition with which a service waits for a job, such as a migration.
+const COMPLETED: &str = "service_completed_successfully";
 
 /// The labels by which Compose tells whether a container is up to date.
 type Version = [Option<String>; 2];
@@ -59,7 +63,25 @@ fn running_replicas(view: &View<'_>, service: &ComposeService) -> Vec<Arc<Contai
         let label = |name: &str| container.label(name);
         container.state.is_up()
             && label(labels::COMPOSE_SERVICE).as_ref() == Some(&service.name)
-            && !api_compat::containers::compose::is_one_off(label)
+            && !compose::is_one_off(label)
+            && !is_hook(container)
     });
     all
+}
+
+/// Returns true for a container of a project that runs a hook. Compose 5.5.0 marks it only by leaving out the hash.
+fn is_hook(container: &Container) -> bool {
+    let has_label = |name: &str| container.label(name).is_some();
+    compose::is_hook(has_label)
+        || (has_label(labels::COMPOSE_SERVICE) && !has_label(labels::COMPOSE_CONFIG))
+}
+
+/// Returns true if a container waits for a service with this condition.
+fn depends_on(container: &Container, service: &str, condition: &str) -> bool {
+    let prefix = format!("{service}:{condition}");
+    let list = container
+        .label(labels::COMPOSE_DEPENDS_ON)
+        .unwrap_or_default();
+    list.split(',')
+        .any(|dependency| dependency.starts_with(&prefix))
 }

@@ -1,8 +1,8 @@
 //! Decides what a client's request means while its container takes part in a deploy.
 
-use flotilla_model::deploy::{ComposeService, FailedDeploy, Member, Role};
+use flotilla_model::deploy::{ComposeService, FailedDeploy};
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::{Caller, ContainerId};
+use flotilla_model::{Caller, ContainerId, RequestId};
 use flotilla_state::Cluster;
 use jiff::{SignedDuration, Timestamp};
 
@@ -40,10 +40,14 @@ pub fn failure_message(failure: &FailedDeploy) -> String {
 }
 
 /// Returns the failed deploys whose clients may not have noticed the rollback.
-pub fn protections(cluster: &Cluster, now: Timestamp) -> impl Iterator<Item = &FailedDeploy> {
+pub fn unnoticed_failures(
+    cluster: &Cluster,
+    now: Timestamp,
+) -> impl Iterator<Item = &FailedDeploy> {
     let failures = cluster.failed_deploys().iter();
     failures.filter(move |failure| {
-        !failure.protected.is_empty() && now.duration_since(failure.at) < PROTECTION_TIME
+        (failure.is_unnoticed || !failure.protected.is_empty())
+            && now.duration_since(failure.at) < PROTECTION_TIME
     })
 }
 
@@ -77,9 +81,14 @@ pub fn is_hidden(cluster: &Cluster, container: &Container) -> bool {
         .is_some_and(|member| member.is_hidden())
 }
 
-/// Returns true if a client's stop takes the container out of its deploy. The replica then stays stopped, as on one engine.
-pub const fn leaves_when_stopped(member: &Member) -> bool {
-    matches!(member.role, Role::Successor { .. } | Role::Restored { .. })
+/// Returns true if Compose must take a container for outdated. After an interrupted `up`, the next one would otherwise report
+/// success for a deploy that may still fail.
+pub fn is_unproven(cluster: &Cluster, container: &Container) -> bool {
+    let found = container
+        .request
+        .filter(|_| cluster.has_deploys())
+        .and_then(|request| cluster.in_deploy(request));
+    found.is_some_and(|(_, member)| member.is_successor() && container.state != RunState::Created)
 }
 
 /// Returns true while the successors of a service have to wait for a predecessor to stop.
@@ -92,9 +101,15 @@ pub fn has_stopping_predecessor(view: &View<'_>, service: &ComposeService) -> bo
 
 /// Returns true if the client has yet to start one of the service's successors. Only its last start waits for the outcome, so
 /// that the successors start up in parallel.
-pub fn has_unstarted_successor(view: &View<'_>, service: &ComposeService) -> bool {
+pub fn has_unstarted_successor(
+    view: &View<'_>,
+    service: &ComposeService,
+    started: RequestId,
+) -> bool {
     view.cluster.deploy_of(service).any(|(placement, member)| {
-        member.is_successor()
+        placement.request != started
+            && !member.is_on_trial()
+            && member.is_successor()
             && observed(view, placement)
                 .is_some_and(|container| container.state == RunState::Created)
     })

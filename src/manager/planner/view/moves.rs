@@ -161,6 +161,7 @@ pub fn must_not_start(view: &View<'_>, placement: &Placement) -> bool {
         || volume_moves::open_volume_move_of(view.cluster, placement).is_some()
         || volume_holds::check_all(view.cluster, &placement.volumes).is_err()
         || shares_volume_with_forgotten_task(view, placement)
+        || crate::deploys::waits_for_successor(view, placement)
 }
 
 fn shares_volume_with_forgotten_task(view: &View<'_>, placement: &Placement) -> bool {

@@ -64,7 +64,7 @@ pub(super) async fn existing(
     team: &Team,
     exchange: &mut Exchange,
 ) -> Result<(), ApiError> {
-    deploys::check_not_failed(proxy, &exchange.route, &exchange.peer.caller).await?;
+    deploys::follow_rollback(proxy, &mut exchange.route, &exchange.peer.caller).await?;
     exchange.route.name = own_id(proxy, team, &exchange.route.name).await?;
     if withdrawn::gives_access(exchange.route.operation) {
         withdrawn::check_one(proxy, team, exchange.name()).await?;

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::extensions::labels;
 use api_compat::go::timestamp;
 use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
 use api_compat::protocol::filters::Filters;
@@ -16,6 +17,7 @@ use api_compat::protocol::version::ApiVersion;
 use api_compat::system::event::Event;
 use bytes::{Bytes, BytesMut};
 use flotilla_engine::{EventLog, LoggedEvent};
+use flotilla_model::deploy::is_predecessor_name;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_transport::BoxError;
@@ -191,6 +193,13 @@ impl Selection {
         lines.freeze()
     }
 
+    /// An attached `docker compose up` would take the exit of a predecessor for that of its successor.
+    fn is_hidden(&self, event: &Event<'_>) -> bool {
+        event.action == "die"
+            && labels::project_in(&self.filters).is_some()
+            && event.attribute("name").is_some_and(is_predecessor_name)
+    }
+
     fn wants(&self, entry: &LoggedEvent) -> bool {
         if self.audience.is_none()
             && self.filters.is_empty()
@@ -201,6 +210,7 @@ impl Selection {
         Event::parse(&entry.line).is_ok_and(|event| {
             event.is_known_to(self.version)
                 && event.is_wanted(&self.filters, &entry.origin())
+                && !self.is_hidden(&event)
                 && self
                     .audience
                     .as_ref()

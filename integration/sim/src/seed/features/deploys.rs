@@ -40,9 +40,9 @@ impl Deploys {
     async fn up(&self, release: Release, interruption: Option<Interruption>) -> Result<(), String> {
         let steps = &self.client.world.steps;
         steps.note(format!("compose: up {release:?} {interruption:?}"));
-        let started = Compose::new(&self.client, interruption).up(release).await;
+        let outcome = Compose::new(&self.client, interruption).up(release).await;
         let mut acceptable = self.acceptable.borrow_mut();
-        if started == Ok(release.replicas) {
+        if outcome.is_ok() {
             acceptable.clear();
         }
         if matches!(release.behaviour, Behaviour::Healthy | Behaviour::Unchecked) {
@@ -50,7 +50,7 @@ impl Deploys {
         } else if acceptable.is_empty() {
             steps.record_violation(format!("up has confirmed {release:?}"));
         }
-        started.map(drop)
+        outcome
     }
 
     fn check_whole(&self) -> Result<(), String> {

@@ -4,17 +4,15 @@
 //! | --- | --- |
 //! | stop or removal of a predecessor, by its full ID as Compose sends it | acknowledged, but the container is kept |
 //! | start of a successor | the last one waits for the outcome |
-//! | stop of a successor | it leaves the deploy, and its predecessor is removed |
+//! | stop of a successor | rolls the deploy back; it and later stops and removals then apply to the predecessors |
 //! | start or rename of a failed successor | fails with the reason |
 
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::{Match, Operation};
-use flotilla_model::deploy::{ComposeService, Member};
+use flotilla_model::deploy::{ComposeService, Member, Role};
 use flotilla_model::{Caller, ContainerId, Placement};
-use flotilla_planner::deploys::requests::{
-    failure_message, failure_of, leaves_when_stopped, protections,
-};
+use flotilla_planner::deploys::requests::{failure_message, failure_of, unnoticed_failures};
 use flotilla_runtime::clock;
 use flotilla_state::DeployStep;
 use http::StatusCode;
@@ -35,8 +33,8 @@ pub(super) fn may_concern(proxy: &Proxy, exchange: &Exchange) -> bool {
 }
 
 /// Starts, stops, removes or renames a container.
-pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    check_not_failed(proxy, &exchange.route, &exchange.peer.caller).await?;
+pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    follow_rollback(proxy, &mut exchange.route, &exchange.peer.caller).await?;
     let found = proxy.manager.view(|view| {
         view.recorded(exchange.name())
             .or_else(|| view.find_rescheduled(exchange.name()))
@@ -48,6 +46,9 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         (Operation::ContainerStart, Some(member)) if member.is_successor() => {
             start(proxy, exchange, &placement, member).await
         }
+        (Operation::ContainerStop, Some(member)) if member.is_successor() => {
+            interrupt(proxy, exchange, &placement).await
+        }
         (Operation::ContainerStop | Operation::ContainerRemove, _) => {
             stop_or_remove(proxy, exchange, &placement).await
         }
@@ -55,24 +56,49 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Fails with the reason for the rollback if the request continues a deploy that has failed. The container may be gone.
-pub(crate) async fn check_not_failed(
+/// Handles a request for the successor of a failed deploy, which may be gone. A start or rename fails with the reason. After an
+/// interruption, a stop or removal is redirected to the predecessor.
+pub(crate) async fn follow_rollback(
     proxy: &Proxy,
-    route: &Match,
+    route: &mut Match,
     caller: &Caller,
 ) -> Result<(), ApiError> {
-    if !matches!(
-        route.operation,
-        Operation::ContainerStart | Operation::ContainerRename
-    ) {
-        return Ok(());
-    }
     let cluster = proxy.manager.cluster();
     let Some(failure) = failure_of(&cluster, caller, &route.name) else {
         return Ok(());
     };
-    Box::pin(proxy.manager.deploys.until_cleaned_up(&failure.service)).await;
-    Err(ApiError::internal(failure_message(failure)))
+    let redirect = route
+        .name
+        .parse()
+        .ok()
+        .and_then(|id: ContainerId| failure.redirects.get(&id));
+    let cleanup = Box::pin(proxy.manager.deploys.until_cleaned_up(&failure.service));
+    match (route.operation, redirect) {
+        (Operation::ContainerStart | Operation::ContainerRename, _) => {
+            cleanup.await;
+            return Err(ApiError::internal(failure_message(failure)));
+        }
+        (Operation::ContainerStop | Operation::ContainerRemove, Some(predecessor)) => {
+            cleanup.await;
+            route.name = predecessor.to_string();
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Stops a replica whose new version is unproven, as Ctrl-C in an attached `up` does. The old version is the one that remains.
+async fn interrupt(proxy: &Proxy, mut exchange: Exchange, successor: &Placement) -> Outcome {
+    if let Some(id) = successor.container {
+        let interrupted = proxy
+            .manager
+            .deploys
+            .step_unless_ended(successor.request, DeployStep::Interrupt);
+        interrupted.await.map_err(from_manager)?;
+        exchange.route.name = id.to_string();
+        follow_rollback(proxy, &mut exchange.route, &exchange.peer.caller).await?;
+    }
+    change_on_engine(proxy, exchange).await
 }
 
 async fn start(
@@ -102,7 +128,7 @@ async fn start(
             member.replica, error.message
         );
         deploys
-            .roll_back(request, reason)
+            .step_unless_ended(request, DeployStep::Fail { reason })
             .await
             .map_err(from_manager)?;
     }
@@ -160,8 +186,12 @@ async fn stop_or_remove(proxy: &Proxy, exchange: Exchange, placement: &Placement
         }
         member => {
             full_id.map_or(Ok(()), |id| check_not_protected(proxy, id, &placement.name))?;
-            if is_stop && member.is_some_and(leaves_when_stopped) {
-                deploys.leave(request).await.map_err(from_manager)?;
+            if is_stop && member.is_some_and(|member| matches!(member.role, Role::Restored { .. }))
+            {
+                deploys
+                    .step_unless_ended(request, DeployStep::Leave)
+                    .await
+                    .map_err(from_manager)?;
             }
         }
     }
@@ -176,7 +206,8 @@ async fn stop_or_remove(proxy: &Proxy, exchange: Exchange, placement: &Placement
 
 fn check_not_protected(proxy: &Proxy, id: ContainerId, name: &str) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
-    match protections(&cluster, clock::now()).find(|failure| failure.protected.contains(&id)) {
+    match unnoticed_failures(&cluster, clock::now()).find(|failure| failure.protected.contains(&id))
+    {
         Some(failure) => Err(ApiError::conflict(format!(
             "{name} is kept unless a request uses its name, because {}",
             failure_message(failure)

@@ -19,7 +19,7 @@ use flotilla_model::inventory::{Container, superseded, tag_name};
 use flotilla_model::{ContainerId, NodeId, Team};
 use flotilla_planner::access::images::resolve as resolve_usable;
 use flotilla_planner::access::ownership::{self, team_of};
-use flotilla_planner::deploys::requests::is_hidden;
+use flotilla_planner::deploys::requests::{is_hidden, is_unproven};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
@@ -50,13 +50,19 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let team = exchange.peer.caller.team.as_ref();
     projects::check_single_project(proxy, team, query.compose_project())?;
     if let Some(project) = query.compose_project() {
-        Box::pin(
+        let rollback = Box::pin(
             proxy
                 .manager
                 .deploys
                 .before_list(project, &exchange.peer.caller),
         )
         .await;
+        // Only the list of the containers to start lacks this filter. Compose would find nothing to do, and exit with 0.
+        if let Some(message) = rollback
+            && query.labels().all(|label| label != labels::COMPOSE_CONFIG)
+        {
+            return Err(ApiError::internal(message));
+        }
     }
     if query.ancestors().next().is_some() {
         builders::commit_tags(proxy).await;
@@ -67,8 +73,8 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Some(team) => select_own(proxy, &team, &query, &context)?,
         None => select(proxy, &query, &context, !down.is_empty())?,
     };
+    let cluster = proxy.manager.cluster();
     if query.compose_project().is_some() {
-        let cluster = proxy.manager.cluster();
         drop_replaced(&mut selected, &cluster);
         selected.retain(|container| !is_hidden(&cluster, container));
     }
@@ -130,9 +136,14 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
             body.truncate(start);
             body.extend_from_slice(&edited);
         }
-        if outdated.contains(&container.id) {
+        let other_hash = if outdated.contains(&container.id) {
+            Some("files-changed")
+        } else {
+            (project.is_some() && is_unproven(&cluster, container)).then_some("deploy-in-progress")
+        };
+        if let Some(hash) = other_hash {
             // Compose recreates a container whose hash it does not recognise.
-            let edited = with_label(&body[start..], labels::COMPOSE_CONFIG, "files-changed");
+            let edited = with_label(&body[start..], labels::COMPOSE_CONFIG, hash);
             body.truncate(start);
             body.extend_from_slice(&edited);
         }
