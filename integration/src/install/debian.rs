@@ -79,17 +79,19 @@ fn tools(programs: &[(&str, &str)]) -> Result<(), Unavailable> {
             "the lab's virtual machines need amd64".to_owned(),
         ));
     }
-    let all = programs
+    // One at a time, because installing qemu removes the tools of another qemu version.
+    for (program, package) in [("/usr/bin/qemu-system-x86_64", "qemu-system-x86")]
         .iter()
-        .chain(&[("/usr/bin/qemu-system-x86_64", "qemu-system-x86")]);
-    let missing = all.filter(|(program, _)| !Path::new(program).exists());
-    let missing: Vec<_> = missing.map(|(_, package)| *package).collect();
-    if missing.is_empty() {
-        return Ok(());
+        .chain(programs)
+    {
+        if !Path::new(program).exists() {
+            print_line(&format!("installing {package} with apt-get"));
+            locked(|| install_packages(&[package])).map_err(|error| {
+                Unavailable(format!("{package} cannot be installed: {error:#}"))
+            })?;
+        }
     }
-    print_line(&format!("installing {} with apt-get", missing.join(", ")));
-    locked(|| install_packages(&missing))
-        .map_err(|error| Unavailable(format!("qemu cannot be installed: {error:#}")))
+    Ok(())
 }
 
 fn script(text: &str, arguments: &[&Path], limit: Duration) -> Result<()> {
