@@ -26,6 +26,7 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("outage-grace", |from| &from.outage_grace),
     ("keep-replaced", |from| &from.keep_replaced),
     ("update-order", |from| &from.update_order),
+    ("deploy-keys", |from| &from.deploy_keys),
     ("node-timeout", |from| &from.node_timeout),
     ("overlay-pool", |from| &from.overlay_pool),
     ("default-network-driver", |from| {

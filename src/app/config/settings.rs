@@ -293,6 +293,14 @@ pub struct Settings {
     #[serde(deserialize_with = "text")]
     pub update_order: Option<String>,
 
+    /// What to do with the `deploy:` keys that Compose does not send: `apply` or `ignore` [default: apply]
+    ///
+    /// These are `labels`, `placement.constraints` and `update_config.order`. A cluster that was created before version 0.4
+    /// starts with `ignore`.
+    #[arg(long, value_name = "ACTION")]
+    #[serde(deserialize_with = "text")]
+    pub deploy_keys: Option<String>,
+
     /// Rebalance containers according to the placement strategy: `off` or `auto` [default: off]
     ///
     /// `auto` moves a few containers at a time, like `flotilla rebalance`. With `off`, `docker info` warns when
@@ -457,6 +465,7 @@ impl Settings {
             outage_grace: one("outage-grace"),
             keep_replaced: one("keep-replaced"),
             update_order: one("update-order"),
+            deploy_keys: one("deploy-keys"),
             rebalance: one("rebalance"),
             cluster_name: one("cluster-name"),
             log: one("log"),

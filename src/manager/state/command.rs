@@ -747,7 +747,9 @@ impl Command {
                 step: RestartStep::Unhealthy,
                 ..
             } => DEPLOYS,
-            Self::SetPolicy(policy) if policy.updates_start_first => DEPLOYS,
+            Self::SetPolicy(policy) if policy.updates_start_first || policy.applies_deploy_keys => {
+                DEPLOYS
+            }
             Self::SetCreateSpec(new) if new.adopted_ingress.is_some() => DEPLOYS,
             Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
             Self::StepTeam { step } if step.needs_owners() => OWNERS,

@@ -65,6 +65,9 @@ pub struct Policy {
     /// Whether Compose's new containers start before the old ones stop, unless they have a label for that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub updates_start_first: bool,
+    /// Whether the `deploy:` keys that Compose does not send are read from the client's files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub applies_deploy_keys: bool,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
@@ -98,6 +101,7 @@ impl Default for Policy {
             encryption: false,
             refuses_unlisted_users: false,
             updates_start_first: false,
+            applies_deploy_keys: false,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
         }
@@ -231,6 +235,7 @@ impl Policy {
     pub fn of_new_cluster(has_ingress: bool) -> Self {
         Self {
             missing_bind: MissingBind::Auto,
+            applies_deploy_keys: true,
             node_ingress: has_ingress.then(Vec::new),
             monitoring: MonitoringSettings::of_new_cluster(),
             ..Self::default()

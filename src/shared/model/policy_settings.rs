@@ -26,7 +26,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 35] = [
+pub const KEYS: [&str; 36] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -41,6 +41,7 @@ pub const KEYS: [&str; 35] = [
     "outage-grace",
     "keep-replaced",
     "update-order",
+    "deploy-keys",
     "node-timeout",
     "overlay-pool",
     "default-network-driver",
@@ -161,6 +162,9 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
             policy.updates_start_first =
                 keyword(text, &[("stop-first", false), ("start-first", true)])?;
         }
+        "deploy-keys" => {
+            policy.applies_deploy_keys = keyword(text, &[("apply", true), ("ignore", false)])?;
+        }
         "node-timeout" => policy.node_timeout = node_timeout(text)?,
         "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
@@ -215,6 +219,8 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         "keep-replaced" => humantime::format_duration(policy.keep_replaced).to_string(),
         "update-order" if policy.updates_start_first => "start-first".to_owned(),
         "update-order" => "stop-first".to_owned(),
+        "deploy-keys" if policy.applies_deploy_keys => "apply".to_owned(),
+        "deploy-keys" => "ignore".to_owned(),
         "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
         "overlay-pool" => policy.overlay_pool.to_string(),
         "default-network-driver" => match policy.default_network_driver {
@@ -419,6 +425,7 @@ mod tests {
             ("outage-grace", "1h"),
             ("keep-replaced", "0"),
             ("update-order", "Start_First"),
+            ("deploy-keys", "Apply"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
             ("service-hostconfig", "resources"),

@@ -1,5 +1,6 @@
 //! Deploys with the stock Compose client: routes to containers, updates without downtime, and rollbacks.
 
+mod keys;
 mod routes;
 mod unhealthy;
 mod updates;
@@ -40,6 +41,11 @@ pub(crate) fn suite() -> Suite {
         case(
             "the_setting_covers_projects_without_labels",
             updates::setting,
+        ),
+        case("deploy_keys_take_effect_or_get_a_warning", keys::applied),
+        case(
+            "a_project_goes_where_its_later_services_must_run",
+            keys::later_service,
         ),
         case("an_unhealthy_container_is_restarted", unhealthy::restart),
     ];

@@ -13,7 +13,7 @@ use flotilla_model::files::{
 use tokio::task::spawn_blocking;
 
 use super::scan::{self, Scan};
-use super::{compose_file, upload};
+use super::{compose_file, deploy_section, upload};
 use crate::connect::Managers;
 
 /// Returns true if a path is the same file for this process as for the client.
@@ -128,7 +128,14 @@ fn describe(
         .filter(|path| is_visible(path))
         .map(source)
         .collect();
-    Description { sources, layout }
+    let deploy = project.map(|project| {
+        deploy_section::read(project, &|path| compose_file::read_text(path, is_visible))
+    });
+    Description {
+        sources,
+        layout,
+        deploy: deploy.unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]

@@ -14,25 +14,28 @@ const FILE_MAX_BYTES: u64 = 4 << 20;
 
 /// Reads a project's Compose files and its `.env`.
 pub(super) fn layout(project: &Project, is_visible: impl Fn(&str) -> bool) -> Layout {
-    let read = |path: &str| {
-        // Opening a pipe would block.
-        std::fs::metadata(path)
-            .ok()
-            .filter(|it| it.is_file() && path.starts_with('/') && is_visible(path))?;
-        let mut text = String::new();
-        std::fs::File::open(path)
-            .ok()?
-            .take(FILE_MAX_BYTES)
-            .read_to_string(&mut text)
-            .ok()?;
-        Some(text)
-    };
+    let read = |path: &str| read_text(path, &is_visible);
     let environment = read(&paths::join(&project.directory, ".env")).unwrap_or_default();
     parse(
         &project.directory,
         &environment,
         project.files.iter().map(|file| read(file)),
     )
+}
+
+/// Returns the text of a regular file.
+pub(super) fn read_text(path: &str, is_visible: &dyn Fn(&str) -> bool) -> Option<String> {
+    // Opening a pipe would block.
+    std::fs::metadata(path)
+        .ok()
+        .filter(|it| it.is_file() && path.starts_with('/') && is_visible(path))?;
+    let mut text = String::new();
+    std::fs::File::open(path)
+        .ok()?
+        .take(FILE_MAX_BYTES)
+        .read_to_string(&mut text)
+        .ok()?;
+    Some(text)
 }
 
 fn parse(
@@ -175,7 +178,7 @@ impl Reader<'_> {
 }
 
 /// Looks up a key, also in the mappings that `<<` merges in.
-fn get<'a>(mapping: &'a Yaml, key: &str) -> Option<&'a Yaml> {
+pub(super) fn get<'a>(mapping: &'a Yaml, key: &str) -> Option<&'a Yaml> {
     let own = |key: &str| mapping.as_hash()?.get(&Yaml::String(key.to_owned()));
     own(key).or_else(|| match own("<<")? {
         Yaml::Array(merged) => merged.iter().find_map(|it| get(it, key)),

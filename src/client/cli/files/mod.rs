@@ -5,6 +5,7 @@
 //! | `command` | `flotilla files` |
 //! | `challenge` | responds to a manager's requests for files |
 //! | `compose_file` | finds the paths that a project binds |
+//! | `deploy_section` | reads a service's `deploy:` keys |
 //! | `scan` | lists and hashes a path |
 //! | `upload` | sends it to the cluster |
 //! | `local_reader` | does all that for a client of a manager's Unix socket; only this module needs Linux |
@@ -12,6 +13,7 @@
 pub(crate) mod challenge;
 mod command;
 mod compose_file;
+mod deploy_section;
 mod local_reader;
 mod scan;
 mod upload;

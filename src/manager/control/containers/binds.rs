@@ -15,6 +15,7 @@ use flotilla_model::files::{
     Bind, Description, Need, Project, Report, Storage, Wanted, without_client_binds,
 };
 use flotilla_model::{MissingBind, NodeId, TeamName};
+use flotilla_planner::deploys::keys;
 use flotilla_planner::files::placement::{self, Position};
 use flotilla_planner::files::sources::{Facts, Plan, Survey};
 use flotilla_planner::files::stored;
@@ -126,6 +127,11 @@ impl Containers {
         let Some(project) = facts.project else {
             return input;
         };
+        if position == Position::First {
+            input.preferences = self
+                .core
+                .view(|view| keys::preferences(view, input.wanted, &facts.client.deploy));
+        }
         input.preferred = self
             .core
             .view(|view| placement::shared_path_pin(view, project, facts.binds));

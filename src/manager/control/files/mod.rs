@@ -62,7 +62,7 @@ impl Files {
     }
 
     /// Returns the error that asks a client for more information.
-    pub(crate) fn challenge(&self, team: Option<&TeamName>, need: Need) -> Error {
+    pub fn challenge(&self, team: Option<&TeamName>, need: Need) -> Error {
         let limits = self.core.cluster().policy().upload_limits;
         Error::NeedsClientFiles(Box::new(Challenge {
             salt: self.salt(team),

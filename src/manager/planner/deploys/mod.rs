@@ -2,6 +2,7 @@
 //!
 //! | module | decides |
 //! | --- | --- |
+//! | [`keys`] | which labels a service's `deploy:` section stands for |
 //! | `admission` | whether a new container joins a deploy, and whether it can run beside its predecessor |
 //! | [`requests`] | what a client's request means during a deploy |
 //! | [`outcome`] | whether a deploy has succeeded or failed |
@@ -11,6 +12,7 @@
 mod abandonment;
 mod admission;
 mod jobs;
+pub mod keys;
 pub mod outcome;
 pub mod requests;
 

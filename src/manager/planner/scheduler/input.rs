@@ -3,6 +3,7 @@
 use api_compat::ApiVersion;
 use api_compat::containers::create::Create;
 use api_compat::containers::features::Feature;
+use api_compat::extensions::constraint::Constraint;
 use api_compat::extensions::container_ingress::IngressRequest;
 use api_compat::extensions::policies::Policies;
 use api_compat::protocol::query::Query;
@@ -34,6 +35,8 @@ pub struct CreateInput<'a> {
     pub pins: Vec<Pin>,
     /// The nodes that are tried first.
     pub preferred: Option<Pin>,
+    /// Soft constraints that apply only to this decision.
+    pub preferences: Vec<Constraint>,
     /// The body for the engine. The manager's own additions are still missing.
     pub body: &'a [u8],
     /// The bind-mounted paths must already exist on the node.
@@ -71,6 +74,7 @@ impl<'a> CreateInput<'a> {
             features: Vec::new(),
             pins: Vec::new(),
             preferred: None,
+            preferences: Vec::new(),
             body: &[],
             paths_must_exist: false,
             tolerates_full_disk: false,

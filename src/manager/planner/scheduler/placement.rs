@@ -312,7 +312,7 @@ impl Scheduler {
             image: input.wanted.image.to_string(),
             can_transfer_image: true,
             platform: Platform::parse_requested(input.query.text("platform")),
-            constraints: input.policies.constraints.clone(),
+            constraints: [&input.policies.constraints[..], &input.preferences].concat(),
             pins: [dependencies, restrictions].concat(),
             affinities: affinities::near(
                 view,

@@ -1,5 +1,6 @@
 //! Files that containers bind from clients' machines. See `docs/architecture/files.md`.
 
+pub(crate) mod deploy_keys;
 pub(crate) mod local_client;
 pub(crate) mod routes;
 

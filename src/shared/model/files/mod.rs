@@ -1,6 +1,7 @@
 //! Files that containers bind from a client's machine. See `docs/architecture/files.md`.
 
 mod binds;
+mod deploy_keys;
 mod manifest;
 mod mounts;
 pub mod paths;
@@ -8,6 +9,7 @@ mod protocol;
 mod upload;
 
 pub use binds::{Bind, Project};
+pub use deploy_keys::DeployKeys;
 pub use manifest::{Content, Delta, Entry, Hasher, InvalidManifest, Manifest, Totals};
 pub use mounts::{
     DATA_PREFIX, FileMount, Origin, Storage, edit_list, with_node_paths, without_client_binds,

@@ -11,7 +11,7 @@ use api_compat::json::view::View;
 use api_compat::protocol::route::Operation;
 use serde::{Deserialize, Serialize};
 
-use super::Totals;
+use super::{DeployKeys, Totals};
 use crate::{Digest, NodeId};
 
 /// The request header that carries a [`Report`].
@@ -48,6 +48,9 @@ pub struct Description {
     pub sources: BTreeMap<String, Source>,
     /// The binds of the whole project.
     pub layout: Layout,
+    /// The `deploy:` section of the container's service.
+    #[serde(default)]
+    pub deploy: DeployKeys,
 }
 
 /// A path on the client's machine.

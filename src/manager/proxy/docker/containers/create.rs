@@ -29,6 +29,14 @@ use crate::forward::reply::{self, Outcome, from_manager};
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let mut query = exchange.query()?;
     let bytes = exchange.read_json().await?;
+    let (labelled, mut warnings) =
+        crate::files::deploy_keys::apply(proxy, &exchange, bytes.clone())?;
+    // A team's body got these labels before it was validated, and must not get any afterwards.
+    let bytes = if exchange.peer.caller.team.is_some() {
+        bytes
+    } else {
+        labelled
+    };
     let name = query
         .text("name")
         .strip_prefix('/')
@@ -61,7 +69,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ..request.input(exchange.peer.caller.clone(), exchange.attempt.request)
     };
     let containers = &proxy.manager.containers;
-    let (report, mut warnings) = (crate::files::report(exchange.headers())?, Vec::new());
+    let report = crate::files::report(exchange.headers())?;
     let created = containers.create_with_binds(input, report.as_ref(), &mut warnings);
     let created = created.await.map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
