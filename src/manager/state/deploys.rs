@@ -95,6 +95,7 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
             replica: new.replica.clone(),
             role,
             stops_first: new.stops_first,
+            stopped_dependents: new.stopped_dependents.clone(),
             stop_seconds: None,
             updated: now,
         })
@@ -188,7 +189,8 @@ pub(super) fn step(
             complete(cluster, &member.service);
         }
         (DeployStep::Fail { reason }, _) if is_undecided => {
-            roll_back(cluster, member.service, reason, BTreeMap::new())
+            restore_dependents(cluster, &member.service);
+            roll_back(cluster, member.service, reason, BTreeMap::new());
         }
         (DeployStep::Interrupt, Role::Successor { .. }) => {
             let reason = format!("the new {} was stopped", member.replica);
@@ -254,6 +256,26 @@ fn redirects(cluster: &Cluster, service: &ComposeService) -> BTreeMap<ContainerI
         Some((placement.container?, old?.0.container?))
     });
     pairs.collect()
+}
+
+/// Has the stopped dependents started again, because Compose ends at the error. One with a role is left to its own deploy.
+fn restore_dependents(cluster: &mut Cluster, service: &ComposeService) {
+    for (_, member) in undecided(cluster, service) {
+        for request in &member.stopped_dependents {
+            let Some(placement) = cluster
+                .placement(*request)
+                .filter(|found| found.deploy.is_none())
+            else {
+                continue;
+            };
+            let restored = Member {
+                replica: placement.name.clone(),
+                role: Role::Restored { must_start: true },
+                ..member.clone()
+            };
+            store(cluster, Placement::clone(placement), restored);
+        }
+    }
 }
 
 fn roll_back(

@@ -29,6 +29,8 @@ pub struct Member {
     pub role: Role,
     /// True if the replica's predecessor and successor cannot run at the same time.
     pub stops_first: bool,
+    /// The containers of other services that Compose has stopped for this deploy. A rollback starts them again.
+    pub stopped_dependents: Vec<RequestId>,
     /// The stop timeout that the client has requested, in seconds.
     pub stop_seconds: Option<i32>,
     /// When the deploy last made progress with this container.
@@ -53,7 +55,7 @@ pub enum Role {
     },
     /// A successor of an unfinished `up`, which the next `up` is replacing.
     Outdated,
-    /// A predecessor after a failure, until it has its name back and runs again.
+    /// A predecessor or a stopped dependent after a failure, until it has its name back and runs again.
     Restored {
         /// True if the deploy has stopped it.
         must_start: bool,
@@ -88,6 +90,8 @@ pub struct NewSuccessor {
     pub replaces: Option<RequestId>,
     /// True if that container is running.
     pub is_replaced_running: bool,
+    /// See [`Member::stopped_dependents`].
+    pub stopped_dependents: Vec<RequestId>,
     /// See [`Member::stops_first`].
     pub stops_first: bool,
 }

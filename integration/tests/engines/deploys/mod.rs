@@ -47,6 +47,10 @@ pub(crate) fn suite() -> Suite {
             "a_project_goes_where_its_later_services_must_run",
             keys::later_service,
         ),
+        case(
+            "a_rollback_starts_stopped_dependents",
+            updates::stopped_dependent,
+        ),
         case("an_unhealthy_container_is_restarted", unhealthy::restart),
     ];
     Suite::new(

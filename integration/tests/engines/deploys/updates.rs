@@ -202,3 +202,13 @@ pub(super) fn setting(lab: &Lab) -> Result<()> {
         "running [700]",
     )
 }
+
+pub(super) fn stopped_dependent(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let proxy = "services: {proxy: {image: busybox, command: sleep 600, stop_signal: SIGKILL, \
+        depends_on: {web: {condition: service_healthy, restart: true}}}}";
+    let shop = Shop::new(cluster.docker(), 1, proxy)?;
+    shop.deploy("v1")?;
+    shop.deploy_broken("crash")?;
+    cluster.assert_output("inspect -f {{.State.Status}} shop-proxy-1", "running")
+}

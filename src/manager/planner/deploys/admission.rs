@@ -9,6 +9,7 @@ use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::UpdateOrder;
 use flotilla_model::deploy::{ComposeService, NewSuccessor};
+use flotilla_model::inventory::Container;
 use flotilla_model::{BlobId, NodeId, Placement, PortOrigin, RequestId};
 use flotilla_state::Reservation;
 
@@ -164,6 +165,7 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
             .iter()
             .any(|other| version(|label| other.label(label)) != own);
         return (is_underway || is_new_version).then(|| NewSuccessor {
+            stopped_dependents: stopped_dependents(view, &service),
             service,
             replica: name.to_owned(),
             replaces: None,
@@ -191,6 +193,7 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
         return None;
     }
     Some(NewSuccessor {
+        stopped_dependents: stopped_dependents(view, &service),
         service,
         replica: name.split_once('_')?.1.to_owned(),
         replaces: Some(replaced.request),
@@ -251,5 +254,25 @@ fn is_stopped_for_dependency(
     dependencies
         .split(',')
         .any(|dependency| dependency.ends_with(":true"))
-        && observed(view, replaced).is_some_and(|container| container.was_stopped_by_signal())
+        && observed(view, replaced).is_some_and(|container| was_stopped(container))
+}
+
+/// Returns the containers that Compose has stopped because they restart with a service.
+fn stopped_dependents(view: &View<'_>, service: &ComposeService) -> Vec<RequestId> {
+    let mut all = project_containers(view, service);
+    all.retain(|container| {
+        was_stopped(container)
+            && !compose::is_one_off(|name| container.label(name))
+            && ["service_started:true", "service_healthy:true"]
+                .iter()
+                .any(|condition| depends_on(container, &service.name, condition))
+    });
+    all.iter()
+        .filter_map(|container| container.request)
+        .collect()
+}
+
+/// Returns true if a container has exited after a client's signal, however long that took.
+fn was_stopped(container: &Container) -> bool {
+    !container.state.is_up() && container.signalled > container.since.started
 }

@@ -13,6 +13,8 @@ use crate::view::View;
 const PROTECTION_TIME: SignedDuration = SignedDuration::from_hours(1);
 /// Lists do not wait for a rollback that has taken longer than this, for example because its node is down.
 const ROLLBACK_TIME: SignedDuration = SignedDuration::from_secs(30);
+/// How long the command that was running during a rollback may still name the successors.
+const COMMAND_TIME: SignedDuration = SignedDuration::from_mins(10);
 /// The length of a container's short ID.
 const SHORT_ID_LENGTH: usize = 12;
 
@@ -29,6 +31,11 @@ pub fn failure_of<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Option
                 .iter()
                 .any(|successor| (first..=last).contains(successor))
     })
+}
+
+/// Returns true if a request for one of the successors may belong to the command that caused the rollback.
+pub fn is_recent(failure: &FailedDeploy, now: Timestamp) -> bool {
+    now.duration_since(failure.at) < COMMAND_TIME
 }
 
 /// Returns the error that the client of a failed deploy gets.

@@ -12,7 +12,9 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::{Match, Operation};
 use flotilla_model::deploy::{ComposeService, Member, Role};
 use flotilla_model::{Caller, ContainerId, Placement};
-use flotilla_planner::deploys::requests::{failure_message, failure_of, unnoticed_failures};
+use flotilla_planner::deploys::requests::{
+    failure_message, failure_of, is_recent, unnoticed_failures,
+};
 use flotilla_runtime::clock;
 use flotilla_state::DeployStep;
 use http::StatusCode;
@@ -35,6 +37,9 @@ pub(super) fn may_concern(proxy: &Proxy, exchange: &Exchange) -> bool {
 /// Starts, stops, removes or renames a container.
 pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     follow_rollback(proxy, &mut exchange.route, &exchange.peer.caller).await?;
+    if is_stopped_by_rollback(proxy, &exchange.route, &exchange.peer.caller).await {
+        return Ok(reply::status(StatusCode::NO_CONTENT));
+    }
     let found = proxy.manager.view(|view| {
         view.recorded(exchange.name())
             .or_else(|| view.find_rescheduled(exchange.name()))
@@ -71,7 +76,8 @@ pub(crate) async fn follow_rollback(
         .name
         .parse()
         .ok()
-        .and_then(|id: ContainerId| failure.redirects.get(&id));
+        .and_then(|id: ContainerId| failure.redirects.get(&id))
+        .filter(|_| is_recent(failure, clock::now()));
     let cleanup = Box::pin(proxy.manager.deploys.until_cleaned_up(&failure.service));
     match (route.operation, redirect) {
         (Operation::ContainerStart | Operation::ContainerRename, _) => {
@@ -98,7 +104,23 @@ async fn interrupt(proxy: &Proxy, mut exchange: Exchange, successor: &Placement)
         exchange.route.name = id.to_string();
         follow_rollback(proxy, &mut exchange.route, &exchange.peer.caller).await?;
     }
+    if is_stopped_by_rollback(proxy, &exchange.route, &exchange.peer.caller).await {
+        return Ok(reply::status(StatusCode::NO_CONTENT));
+    }
     change_on_engine(proxy, exchange).await
+}
+
+/// Returns true for the stop of a successor that a rollback has just removed. After a 404, Compose would cancel its other stops.
+async fn is_stopped_by_rollback(proxy: &Proxy, route: &Match, caller: &Caller) -> bool {
+    let cluster = proxy.manager.cluster();
+    let failure = failure_of(&cluster, caller, &route.name).filter(|failure| {
+        route.operation == Operation::ContainerStop && is_recent(failure, clock::now())
+    });
+    let Some(failure) = failure else { return false };
+    Box::pin(proxy.manager.deploys.until_cleaned_up(&failure.service)).await;
+    proxy
+        .manager
+        .view(|view| view.recorded(&route.name).is_none())
 }
 
 async fn start(

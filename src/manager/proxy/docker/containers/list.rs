@@ -57,9 +57,12 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
                 .before_list(project, &exchange.peer.caller),
         )
         .await;
-        // Only the list of the containers to start lacks this filter. Compose would find nothing to do, and exit with 0.
+        // Only the list of the containers to start has these filters. Compose would find nothing to do, and exit with 0.
         if let Some(message) = rollback
             && query.labels().all(|label| label != labels::COMPOSE_CONFIG)
+            && query
+                .labels()
+                .any(|label| label.starts_with(labels::COMPOSE_ONE_OFF))
         {
             return Err(ApiError::internal(message));
         }
