@@ -76,6 +76,8 @@ pub const STRATEGY: &str = "com.flotilla.strategy";
 pub const ENTRY: &str = "com.flotilla.entry";
 /// The order in which Compose replaces the containers of a service: `start-first` or `stop-first`.
 pub const UPDATE: &str = "com.flotilla.update";
+/// Whether the `deploy:` section in its Compose file applies to a container: `apply` or `ignore`.
+pub const DEPLOY_KEYS: &str = "com.flotilla.deploy-keys";
 /// The container's policy for node failure: `move` or `hold`.
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
 /// What happens when a container becomes unhealthy: `restart` or `ignore`.
@@ -219,12 +221,13 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 19] = [
+const CONTAINER_LABELS: [&str; 20] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
     ENTRY,
     UPDATE,
+    DEPLOY_KEYS,
     ON_NODE_LOSS,
     ON_UNHEALTHY,
     MIN_AVAILABLE,

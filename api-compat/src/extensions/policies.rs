@@ -120,6 +120,14 @@ impl Policies {
         if let Some(word) = text(body, labels::ON_UNHEALTHY) {
             restarts_when_unhealthy(&word)?;
         }
+        if let Some(word) = text(body, labels::DEPLOY_KEYS)
+            && values::keyword(&word, &[("apply", ()), ("ignore", ())]).is_none()
+        {
+            return Err(ApiError::bad_parameter(format!(
+                "label {}: `{word}` must be `apply` or `ignore`",
+                labels::DEPLOY_KEYS
+            )));
+        }
         if let Some(word) = text(body, labels::EXCLUSIVE)
             && values::boolean(&word).is_none()
         {

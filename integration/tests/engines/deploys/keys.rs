@@ -13,7 +13,7 @@ services:
     stop_signal: SIGKILL
     network_mode: bridge
     deploy:
-      labels: {tier: front, user: '${NAME:-nobody}'}
+      labels: {tier: front, com.flotilla.scale: 1-3}
       placement: {constraints: [node.hostname == NODE]}
       update_config: {order: start-first, delay: 5s}
 ";
@@ -26,7 +26,7 @@ pub(super) fn applied(lab: &Lab) -> Result<()> {
     for node in [lab.host(2).name(), lab.host(1).name()] {
         project.write("compose.yaml", &FILE.replace("NODE", node))?;
         let output = project.run("up -d")?;
-        for key in ["deploy.labels.user", "deploy.update_config.delay"] {
+        for key in ["com.flotilla.scale", "deploy.update_config.delay"] {
             ensure!(
                 output.code == 0 && output.stderr.contains(key),
                 "{output:?}"
@@ -41,11 +41,15 @@ pub(super) fn applied(lab: &Lab) -> Result<()> {
     let error = project.run("up -d")?.error_text()?;
     ensure!(error.contains("rolled back"), "{error}");
 
+    project.write("compose.yaml", &FILE.replace("NODE", "$HOME"))?;
+    let error = project.run("up -d")?.error_text()?;
+    ensure!(error.contains("would lose"), "{error}");
+
     // No node has the name NODE.
     project.write("compose.yaml", FILE)?;
     let error = project.run("up -d")?.error_text()?;
     ensure!(error.contains("node.hostname == NODE"), "{error}");
-    cluster.flotilla("settings deploy-keys=ignore")?;
+    cluster.flotilla("settings deploy-keys=ignore")?.ok()?;
     project.ok("up -d")?;
     cluster.assert_output("ps -q --filter name=keys-app-1$ --filter label=tier", "")
 }

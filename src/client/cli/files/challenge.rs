@@ -128,13 +128,13 @@ fn describe(
         .filter(|path| is_visible(path))
         .map(source)
         .collect();
-    let deploy = project.map(|project| {
+    let deploy = project.and_then(|project| {
         deploy_section::read(project, &|path| compose_file::read_text(path, is_visible))
     });
     Description {
         sources,
         layout,
-        deploy: deploy.unwrap_or_default(),
+        deploy,
     }
 }
 

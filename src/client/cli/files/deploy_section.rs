@@ -12,8 +12,11 @@ const MAX_FILES: usize = 200;
 /// The keys travel in a request header.
 const MAX_BYTES: usize = 16 << 10;
 
-/// Merges the service's sections in the order in which Compose does.
-pub(super) fn read(project: &Project, read_text: &dyn Fn(&str) -> Option<String>) -> DeployKeys {
+/// Merges the service's sections in the order in which Compose does. Returns `None` if only an unreadable file can have one.
+pub(super) fn read(
+    project: &Project,
+    read_text: &dyn Fn(&str) -> Option<String>,
+) -> Option<DeployKeys> {
     let mut reader = Reader {
         read_text,
         opened: 0,
@@ -24,22 +27,22 @@ pub(super) fn read(project: &Project, read_text: &dyn Fn(&str) -> Option<String>
     for path in &project.files {
         reader.file(path, &project.directory, &project.service);
     }
+    if reader.doubt.is_some() && reader.keys == DeployKeys::default() {
+        return None;
+    }
     let keys = DeployKeys {
-        // Most services have no such section, and a warning would only confuse their users.
-        doubt: reader
-            .doubt
-            .filter(|_| reader.keys != DeployKeys::default()),
+        doubt: reader.doubt,
         project_constraints: reader.project_constraints,
         ..reader.keys
     };
     if serde_json::to_vec(&keys).is_ok_and(|json| json.len() > MAX_BYTES) {
         let doubt = Some(format!("it is larger than {} KiB", MAX_BYTES >> 10));
-        return DeployKeys {
+        return Some(DeployKeys {
             doubt,
             ..DeployKeys::default()
-        };
+        });
     }
-    keys
+    Some(keys)
 }
 
 struct Reader<'a> {
@@ -84,9 +87,7 @@ impl Reader<'_> {
             let Some(section) = get(service, "deploy") else {
                 continue;
             };
-            // The parser drops tags, so it is unknown which keys have them.
-            let has_tags = text.contains("!reset") || text.contains("!override");
-            if has_tags && self.keys != DeployKeys::default() {
+            if has_merge_tags(&text) && self.keys != DeployKeys::default() {
                 self.doubt = Some(format!("{path} may change it with !reset or !override"));
             }
             add(&mut self.keys, section);
@@ -109,6 +110,21 @@ impl Reader<'_> {
         let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}')).ok()?;
         Some((text, documents))
     }
+}
+
+/// Returns true if any `deploy:` section has a tag that changes how files are merged. The parser drops tags.
+fn has_merge_tags(text: &str) -> bool {
+    let mut section_indent = None;
+    let mut lines = text
+        .lines()
+        .filter(|line| !matches!(line.trim_start().chars().next(), None | Some('#')));
+    lines.any(|line| {
+        let indent = line.len() - line.trim_start().len();
+        section_indent = section_indent
+            .filter(|outer| indent > *outer)
+            .or(line.contains("deploy:").then_some(indent));
+        section_indent.is_some() && (line.contains("!reset") || line.contains("!override"))
+    })
 }
 
 fn add(keys: &mut DeployKeys, section: &Yaml) {
@@ -193,7 +209,7 @@ services:
 ";
 
     /// The files directly in `/p` are the project's.
-    fn keys(files: &[(&str, &str)]) -> DeployKeys {
+    fn keys(files: &[(&str, &str)]) -> Option<DeployKeys> {
         let own = files.iter().filter(|(name, _)| !name.contains('/'));
         let project = Project {
             name: "p".to_owned(),
@@ -246,6 +262,7 @@ services:
             "services: [",
             "include: [b]",
             "include: [$OTHER]",
+            "services:\n web:\n  deploy:\n\n   labels: !override {}",
             "services: {web: {deploy: !reset {}}}",
             &format!(
                 "services: {{web: {{deploy: {{mode: {}}}}}}}",
@@ -253,10 +270,12 @@ services:
             ),
         ] {
             assert!(
-                keys(&[("a", BASE), ("b", later)]).doubt.is_some(),
+                keys(&[("a", BASE), ("b", later)]).unwrap().doubt.is_some(),
                 "{later}"
             );
         }
-        assert_eq!(keys(&[("a", "services: [")]), DeployKeys::default());
+        assert_eq!(keys(&[("a", "services: [")]), None);
+        let unrelated = "services:\n web:\n  deploy:\n   replicas: 3\n  ports: !reset []";
+        assert_eq!(keys(&[("a", BASE), ("b", unrelated)]), keys(&[("a", BASE)]));
     }
 }

@@ -127,10 +127,10 @@ impl Containers {
         let Some(project) = facts.project else {
             return input;
         };
-        if position == Position::First {
+        if let (Position::First, Some(section)) = (position, &facts.client.deploy) {
             input.preferences = self
                 .core
-                .view(|view| keys::preferences(view, input.wanted, &facts.client.deploy));
+                .view(|view| keys::preferences(view, input.wanted, section));
         }
         input.preferred = self
             .core

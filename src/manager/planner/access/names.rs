@@ -32,6 +32,7 @@ pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::TLS,
     labels::TRUSTED_PROXIES,
     labels::UPDATE,
+    labels::DEPLOY_KEYS,
 ];
 
 /// Checks the name of a new object. An empty one is generated later.

@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 use api_compat::containers::create::Create;
 use api_compat::extensions::constraint::Constraint;
 use api_compat::extensions::{labels, values};
+use api_compat::protocol::error::ApiError;
+use flotilla_model::Caller;
 use flotilla_model::files::DeployKeys;
 
+use crate::scheduler::successor::predecessor_in;
 use crate::view::View;
 
-const HAS_VARIABLE: &str = "only Compose knows the values of its variables";
+const ORDER: &str = "update_config.order";
 
 /// The effect of a `deploy:` section on a create request.
 #[derive(Debug, Default)]
@@ -22,17 +25,67 @@ pub struct Applied {
     pub warnings: Vec<String>,
 }
 
-/// Applies a section to a container whose own labels `own` looks up. Those take precedence, and constraints add up.
-/// Applying the section to the result changes nothing.
-pub fn apply(keys: &DeployKeys, own: impl Fn(&str) -> Option<String>) -> Applied {
+/// Returns true if a new container of this name replaces one that has labels from its `deploy:` section.
+pub fn replaces_labelled(view: &View<'_>, caller: &Caller, name: &str) -> bool {
+    let replaced = predecessor_in(name)
+        .and_then(|id| view.recorded(id))
+        .filter(|placement| caller.sees(placement.team.as_ref()));
+    let mark = replaced.and_then(|placement| {
+        view.inventory
+            .get(&placement.container?)?
+            .label(labels::DEPLOY_KEYS)
+    });
+    mark.is_some_and(|mark| values::is_keyword(&mark, "apply"))
+}
+
+/// Applies a section, which may be unknown, to a container whose own labels `own` looks up. Fails if the section `is_needed`
+/// but cannot be applied, because the service would lose its routes or constraints.
+pub fn apply(
+    keys: Option<&DeployKeys>,
+    is_needed: bool,
+    own: impl Fn(&str) -> Option<String>,
+) -> Result<Applied, ApiError> {
+    let label = labels::DEPLOY_KEYS;
     let mut applied = Applied::default();
-    if let Some(doubt) = &keys.doubt {
-        applied.ignore(
-            "deploy",
-            &format!("{doubt}; Compose still applies replicas, resources and restart_policy"),
-        );
-        return applied;
+    if own(label).is_some_and(|choice| values::is_keyword(&choice, "ignore")) {
+        return Ok(applied);
     }
+    let why = match keys.map(|keys| (keys, obstacle(keys))) {
+        Some((keys, None)) => return Ok(to_labels(keys, own)),
+        Some((_, Some(why))) => why,
+        None => "the cluster cannot read this client's Compose files".to_owned(),
+    };
+    if is_needed {
+        return Err(ApiError::conflict(format!(
+            "the service would lose the labels, constraints and update order in its deploy section, because {why}; \
+             to deploy without them, add the label {label}=ignore"
+        )));
+    }
+    if keys.is_some() {
+        applied.ignore(
+            "the deploy section, except for replicas, resources and restart_policy,",
+            &why,
+        );
+    }
+    Ok(applied)
+}
+
+/// Returns why none of the keys can be applied. A part of them could publish a service without its authentication.
+fn obstacle(keys: &DeployKeys) -> Option<String> {
+    let of_labels = keys.labels.iter().flat_map(<[_; 2]>::from);
+    let mut texts = of_labels
+        .chain(&keys.constraints)
+        .chain(keys.values.get(ORDER));
+    let variable = texts.find(|text| has_variable(text));
+    keys.doubt
+        .clone()
+        .or(variable
+            .map(|text| format!("only Compose can resolve {text}, and does so under `labels`")))
+}
+
+/// The container's own labels take precedence, and constraints add up. Applying the keys to the result changes nothing.
+fn to_labels(keys: &DeployKeys, own: impl Fn(&str) -> Option<String>) -> Applied {
+    let mut applied = Applied::default();
     for (name, value) in &keys.labels {
         let key = format!("deploy.labels.{name}");
         match labels::check_of_container(name) {
@@ -44,7 +97,7 @@ pub fn apply(keys: &DeployKeys, own: impl Fn(&str) -> Option<String>) -> Applied
     }
     let label =
         |applied: &Applied, name: &str| applied.labels.get(name).cloned().or_else(|| own(name));
-    if let Some(order) = keys.values.get("update_config.order") {
+    if let Some(order) = keys.values.get(ORDER) {
         let current = label(&applied, labels::UPDATE);
         applied.set("deploy.update_config.order", labels::UPDATE, order, current);
     }
@@ -56,6 +109,11 @@ pub fn apply(keys: &DeployKeys, own: impl Fn(&str) -> Option<String>) -> Applied
             constraint,
             current,
         );
+    }
+    if !applied.labels.is_empty() {
+        applied
+            .labels
+            .insert(labels::DEPLOY_KEYS.to_owned(), "apply".to_owned());
     }
     let starts_first = label(&applied, labels::UPDATE)
         .is_some_and(|order| values::is_keyword(&order, "start-first"));
@@ -79,17 +137,20 @@ pub fn preferences(view: &View<'_>, wanted: &Create<'_>, keys: &DeployKeys) -> V
     if !view.cluster.policy().applies_deploy_keys || view.joins(wanted).ids().is_empty() {
         return Vec::new();
     }
-    let soft = |text: String| text.replacen("==", "==~", 1).replacen("!=", "!=~", 1);
-    let written = keys.project_constraints.iter();
+    let soft = |text: &str| text.replacen("==", "==~", 1).replacen("!=", "!=~", 1);
+    let written = keys
+        .project_constraints
+        .iter()
+        .filter(|text| !has_variable(text));
     written
-        .filter_map(|text| Constraint::parse(&soft(literal(text)?)).ok())
+        .filter_map(|text| Constraint::parse(&soft(text)).ok())
         .collect()
 }
 
 /// Returns true if containers behave as a key says.
 fn holds(key: &str, value: &str, starts_first: bool) -> bool {
     match key {
-        "update_config.order" | "restart_policy.condition" | "restart_policy.max_attempts" => true,
+        ORDER | "restart_policy.condition" | "restart_policy.max_attempts" => true,
         "update_config.failure_action" => value == "rollback" && starts_first,
         "mode" => value == "replicated",
         "endpoint_mode" => value == "dnsrr",
@@ -100,12 +161,7 @@ fn holds(key: &str, value: &str, starts_first: bool) -> bool {
 impl Applied {
     /// Sets the label `name` for a key. `current` is its value so far.
     fn set(&mut self, key: &str, name: &str, written: &str, current: Option<String>) {
-        let Some(value) = literal(written).filter(|_| !name.contains('$')) else {
-            return self.ignore(
-                key,
-                &format!("{HAS_VARIABLE}; set {name} under `labels` instead"),
-            );
-        };
+        let value = written.replace("$$", "$");
         let value = match current {
             None => value,
             Some(list) if name == labels::CONSTRAINT => {
@@ -130,10 +186,8 @@ impl Applied {
     }
 }
 
-/// Returns the text that Compose makes of a value, unless it has a variable.
-fn literal(written: &str) -> Option<String> {
-    let has_variable = written.split("$$").any(|part| part.contains('$'));
-    (!has_variable).then(|| written.replace("$$", "$"))
+fn has_variable(written: &str) -> bool {
+    written.split("$$").any(|part| part.contains('$'))
 }
 
 #[cfg(test)]
@@ -144,7 +198,10 @@ mod tests {
 
     fn applied(keys: &Value, own: &Value) -> Applied {
         let keys = serde_json::from_value(keys.clone()).unwrap();
-        apply(&keys, |name| Some(own[name].as_str()?.to_owned()))
+        apply(Some(&keys), false, |name| {
+            Some(own[name].as_str()?.to_owned())
+        })
+        .unwrap()
     }
 
     #[test]
@@ -155,7 +212,9 @@ mod tests {
             "values": {"update_config.order": "start-first", "update_config.failure_action": "rollback", "x-note": ""},
         });
         let first = applied(&keys, &json!({labels::CONSTRAINT: "b==22"}));
-        let expected = json!({"price": "5$", labels::CONSTRAINT: "b==22;a==1;b==2", labels::UPDATE: "start-first"});
+        let expected = json!({
+            "price": "5$", labels::CONSTRAINT: "b==22;a==1;b==2", labels::UPDATE: "start-first", labels::DEPLOY_KEYS: "apply",
+        });
         assert_eq!(json!(first.labels), expected);
         let second = applied(&keys, &expected);
         assert!(
@@ -166,9 +225,9 @@ mod tests {
     #[test]
     fn a_key_without_effect_gets_a_warning() {
         for (keys, expected) in [
-            (json!({"labels": {"a": "${A}"}}), HAS_VARIABLE),
-            (json!({"labels": {"$A": "1"}}), HAS_VARIABLE),
-            (json!({"constraints": ["a==$$$A"]}), HAS_VARIABLE),
+            (json!({"labels": {"a": "${A}", "b": "1"}}), "only Compose"),
+            (json!({"labels": {"$A": "1"}}), "only Compose"),
+            (json!({"constraints": ["a==$$$A"]}), "only Compose"),
             (json!({"labels": {"own": "2"}}), "has the label own=1"),
             (
                 json!({"labels": {labels::SCALE: "1-2"}}),

@@ -18,26 +18,33 @@ pub(crate) fn apply(
     exchange: &Exchange,
     bytes: Bytes,
 ) -> Result<(Bytes, Vec<String>), ApiError> {
-    if !exchange.headers().contains_key(HEADER)
+    // The name of a successor has an underscore.
+    let is_needed = exchange.raw_query().contains('_') && {
+        let query = exchange.query()?;
+        proxy
+            .manager
+            .view(|view| keys::replaces_labelled(view, &exchange.peer.caller, query.text("name")))
+    };
+    if !(is_needed || exchange.headers().contains_key(HEADER))
         || !proxy.manager.cluster().policy().applies_deploy_keys
     {
         return Ok((bytes, Vec::new()));
     }
     let mut body = Body::parse(&bytes)?;
     let root = body.edit().root();
-    if Project::of(root).is_none() {
-        return Ok((bytes.clone(), Vec::new()));
-    }
-    let Some(description) =
-        super::report(exchange.headers())?.and_then(|report| report.description)
-    else {
-        let team = exchange.peer.caller.team.as_ref();
-        return Err(from_manager(
-            proxy.manager.files.challenge(team, Need::Description),
-        ));
+    let section = match super::report(exchange.headers())?.map(|report| report.description) {
+        Some(None) if Project::of(root).is_some() => {
+            let team = exchange.peer.caller.team.as_ref();
+            return Err(from_manager(
+                proxy.manager.files.challenge(team, Need::Description),
+            ));
+        }
+        description => description
+            .flatten()
+            .and_then(|description| description.deploy),
     };
     let own = |name: &str| Some(root.get_folded("Labels")?.get(name)?.str()?.into_owned());
-    let mut applied = keys::apply(&description.deploy, own);
+    let mut applied = keys::apply(section.as_ref(), is_needed, own)?;
     if compose::is_one_off(own) {
         applied.warnings.clear();
     }
@@ -45,6 +52,8 @@ pub(crate) fn apply(
         .labels
         .iter()
         .map(|(name, value)| (&**name, &**value));
-    body.add_labels(&Vec::from_iter(labels));
+    if !applied.labels.is_empty() {
+        body.add_labels(&Vec::from_iter(labels));
+    }
     Ok((body.finish().into(), applied.warnings))
 }

@@ -48,9 +48,8 @@ pub struct Description {
     pub sources: BTreeMap<String, Source>,
     /// The binds of the whole project.
     pub layout: Layout,
-    /// The `deploy:` section of the container's service.
-    #[serde(default)]
-    pub deploy: DeployKeys,
+    /// The `deploy:` section of the container's service, unless it is unknown.
+    pub deploy: Option<DeployKeys>,
 }
 
 /// A path on the client's machine.
