@@ -1,8 +1,6 @@
 //! Deploys three replicas with Compose under steady load. A fifth of the releases are broken, and a tenth of the clients are
 //! killed. No request may fail, and each deploy must leave one whole version. `DEPLOYS` sets their number.
 
-#![expect(clippy::disallowed_methods, reason = "benches measure real time")]
-
 use std::process::ExitCode;
 use std::time::Duration;
 

@@ -468,12 +468,15 @@ mod tests {
         suggests("com.flotilla.resource.", RESOURCE);
         suggests("com.flotilla.resources.gpu", RESOURCE);
         check("com.flotilla.slots", "it applies to nodes");
-        check("com.flotilla.route", "it applies to services");
+        check("com.flotilla.schedule", "it applies to services");
         check("com.flotilla.scale.cpu", "it applies to services");
         check("com.flotilla.volume", "it applies to volumes");
         let all = "valid container labels are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
-                   com.flotilla.entry, com.flotilla.on-node-loss, com.flotilla.min-available, com.flotilla.exclusive, \
-                   com.flotilla.socket, com.flotilla.resource.NAME";
+                   com.flotilla.entry, com.flotilla.update, com.flotilla.deploy-keys, com.flotilla.on-node-loss, \
+                   com.flotilla.on-unhealthy, com.flotilla.min-available, com.flotilla.exclusive, com.flotilla.socket, \
+                   com.flotilla.http, com.flotilla.route, com.flotilla.port, com.flotilla.tls, com.flotilla.backend-protocol, \
+                   com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, com.flotilla.drain, \
+                   com.flotilla.resource.NAME";
         check("com.flotilla.zone", all);
         check("com.flotilla.", all);
         check("com.flotilla.ü", all);

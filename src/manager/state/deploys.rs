@@ -28,6 +28,10 @@ pub enum DeployStep {
     },
     /// The client has asked to remove the predecessor, which gives up its name.
     AcknowledgeRemoval,
+    /// The leader is about to ask the engine to stop the predecessor.
+    SendStop,
+    /// The engine has responded to that.
+    StopAnswered,
     /// The successor is running.
     Running,
     /// The client is probably waiting for something, so its time begins again.
@@ -97,6 +101,7 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
             stops_first: new.stops_first,
             stopped_dependents: new.stopped_dependents.clone(),
             stop_seconds: None,
+            unanswered_stops: 0,
             updated: now,
         })
     };
@@ -178,6 +183,10 @@ pub(super) fn step(
             );
             store(cluster, placement, member);
         }
+        (DeployStep::SendStop, Role::Predecessor { .. }) => {
+            count_stops(cluster, placement, member, 1)
+        }
+        (DeployStep::StopAnswered, _) => count_stops(cluster, placement, member, -1),
         (DeployStep::Running, Role::Successor { running_since }) => {
             running_since.get_or_insert(cluster.now);
             store(cluster, placement, member);
@@ -212,6 +221,13 @@ pub(super) fn notice_rollback(cluster: &mut Cluster, service: &ComposeService) -
         }
     }
     Change::Deploy
+}
+
+/// Changes the number of unanswered stops. That is no progress, so a deploy whose stops keep failing times out.
+fn count_stops(cluster: &mut Cluster, mut placement: Placement, mut member: Member, change: i32) {
+    member.unanswered_stops = member.unanswered_stops.saturating_add_signed(change);
+    placement.deploy = Some(Box::new(member));
+    cluster.put(placement);
 }
 
 fn successors_of(cluster: &Cluster, service: &ComposeService) -> BTreeSet<RequestId> {

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{ContainerId, RequestId, TeamName};
+
+/// How long after a rollback an engine may still carry out a stop to which it did not respond.
+const LATE_STOP_TIME: SignedDuration = SignedDuration::from_secs(30);
 
 /// A service of a Compose project.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,6 +36,8 @@ pub struct Member {
     pub stopped_dependents: Vec<RequestId>,
     /// The stop timeout that the client has requested, in seconds.
     pub stop_seconds: Option<i32>,
+    /// The number of stop requests to which its engine has not responded.
+    pub unanswered_stops: u32,
     /// When the deploy last made progress with this container.
     pub updated: Timestamp,
 }
@@ -168,6 +173,13 @@ impl Member {
         self.stops_first && self.has_acknowledged(Acknowledged::Stop)
     }
 
+    /// Returns true if a restored container keeps its role even though it runs, because it may need another start.
+    pub fn may_stop_late(&self, now: Timestamp) -> bool {
+        let stop_time = SignedDuration::from_secs(self.stop_seconds.unwrap_or(0).into());
+        self.unanswered_stops > 0
+            && now.duration_since(self.updated) < LATE_STOP_TIME.max(stop_time)
+    }
+
     /// Returns true if the container gets clients while it is healthy.
     pub fn serves(&self) -> bool {
         match self.role {
@@ -198,10 +210,10 @@ pub fn predecessor_name(replica: &str, request: RequestId) -> String {
     format!("{replica}.old-{:.8}", request.to_string())
 }
 
-/// Returns true if a name has the form of a [`predecessor_name`].
-pub fn is_predecessor_name(name: &str) -> bool {
-    name.rsplit_once(".old-")
-        .is_some_and(|(_, id)| id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+/// Returns the replica in a [`predecessor_name`]. The ID in it may be that of a placement from before a reschedule.
+pub fn replica_of_predecessor(name: &str) -> Option<&str> {
+    let (replica, id) = name.rsplit_once(".old-")?;
+    (id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(replica)
 }
 
 /// Returns the name of a successor after a failure.

@@ -11,7 +11,7 @@ use integration::lab::Lab;
 use integration::managers::Managers;
 use integration::wait;
 
-use super::{OVERLAY, addresses, assert_served};
+use super::{OVERLAY, assert_served};
 
 /// The versions `slow…` keep Compose waiting before it starts `web`.
 const MIGRATION: &str = r#"

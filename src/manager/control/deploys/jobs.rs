@@ -14,7 +14,7 @@ use flotilla_state::{Command, DeployStep};
 use futures_util::future::BoxFuture;
 
 use super::Deploys;
-use crate::engine_calls::{rename, stop_within};
+use crate::engine_calls::{STOP_TIMEOUT, rename};
 use crate::job_error::JobError;
 use crate::leader::term::Term;
 
@@ -69,7 +69,10 @@ impl Deploys {
                         })
                         .await?;
                     self.rescheduler.start_container(term, host, id).await?;
-                    Ok(self.step_unless_ended(request, DeployStep::Leave).await?)
+                    if !member.may_stop_late(clock::now()) {
+                        self.step_unless_ended(request, DeployStep::Leave).await?;
+                    }
+                    Ok(())
                 }
                 (DeployJob::Remove, Some(member)) if member.is_retired() => {
                     self.stop(term, host, placement, &container).await?;
@@ -104,15 +107,32 @@ impl Deploys {
                 .until_unused(id, || clock::instant() - began < drain)
                 .await;
         }
-        // The next leader may have restored the container meanwhile.
-        self.core.confirm_leadership().await?;
+        let (request, member) = (placement.request, placement.deploy.as_deref());
+        let may_be_restored = member.is_some_and(Member::is_predecessor);
+        if may_be_restored {
+            // This is refused after a rollback.
+            self.core
+                .commit(Command::StepDeploy {
+                    request,
+                    step: DeployStep::SendStop,
+                })
+                .await?;
+        } else {
+            // The role may be one that was proposed and never committed.
+            self.core.confirm_leadership().await?;
+        }
         let change = host.change(id).await;
-        let seconds = placement
-            .deploy
-            .as_ref()
-            .and_then(|member| member.stop_seconds);
-        stop_within(host, id, seconds).await;
+        let stopping = host.stop_container(&id, member.and_then(|member| member.stop_seconds));
+        let stopped = host.within(STOP_TIMEOUT, stopping).await;
         change.finish(None).await;
+        match stopped {
+            Err(error) if !error.is_not_found() => return Err(error.into()),
+            _ if may_be_restored => {
+                self.step_unless_ended(request, DeployStep::StopAnswered)
+                    .await?
+            }
+            _ => {}
+        }
         let now = self.core.fleet.inventory.get(&id);
         let is_running = now.is_some_and(|container| container.state.is_up());
         JobError::pending_unless(!is_running, "the container is still running")

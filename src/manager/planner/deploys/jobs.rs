@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use flotilla_model::deploy::{Member, Role, predecessor_name};
+use flotilla_model::deploy::{Member, Role, replica_of_predecessor};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Key, Placement};
 use flotilla_state::{Command, DeployStep};
@@ -76,7 +76,7 @@ pub(crate) fn rename(
     placement: &Placement,
 ) -> Option<Action> {
     if placement.deploy.is_none()
-        && container.name() != predecessor_name(&placement.name, placement.request)
+        && replica_of_predecessor(&container.name()) != Some(&placement.name)
     {
         return None;
     }
@@ -111,7 +111,9 @@ fn on_reachable_node(
         Role::Retired { .. } => {
             (is_renamed || !is_running).then(|| run(DeployJob::Remove, container))
         }
-        Role::Restored { .. } if !is_renamed => None,
+        Role::Restored { .. } if !is_renamed || (is_running && member.may_stop_late(view.now)) => {
+            None
+        }
         Role::Restored { must_start: true } => {
             (!waits_for_successor(view, placement)).then(|| run(DeployJob::Restart, container))
         }

@@ -3,7 +3,7 @@
 use flotilla_model::deploy::{ComposeService, FailedDeploy};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Caller, ContainerId, RequestId};
-use flotilla_state::Cluster;
+use flotilla_state::{Cause, Cluster};
 use jiff::{SignedDuration, Timestamp};
 
 use super::observed;
@@ -77,10 +77,12 @@ pub fn is_hidden(cluster: &Cluster, container: &Container) -> bool {
         .placement(request)
         .or_else(|| cluster.replacement_of(container.id))
     else {
-        // This manager may not have observed the removal yet.
-        return cluster
-            .tombstone(request)
-            .is_some_and(|tombstone| tombstone.container == Some(container.id));
+        // This manager may not have observed the removal yet. A create that was given up leaves a container too, which is
+        // removed unless somebody starts it.
+        return cluster.tombstone(request).is_some_and(|tombstone| {
+            tombstone.container == Some(container.id)
+                || (tombstone.cause == Cause::Released && container.state == RunState::Created)
+        });
     };
     placement
         .deploy

@@ -17,7 +17,7 @@ use api_compat::protocol::version::ApiVersion;
 use api_compat::system::event::Event;
 use bytes::{Bytes, BytesMut};
 use flotilla_engine::{EventLog, LoggedEvent};
-use flotilla_model::deploy::is_predecessor_name;
+use flotilla_model::deploy::replica_of_predecessor;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_transport::BoxError;
@@ -197,7 +197,10 @@ impl Selection {
     fn is_hidden(&self, event: &Event<'_>) -> bool {
         event.action == "die"
             && labels::project_in(&self.filters).is_some()
-            && event.attribute("name").is_some_and(is_predecessor_name)
+            && event
+                .attribute("name")
+                .and_then(replica_of_predecessor)
+                .is_some()
     }
 
     fn wants(&self, entry: &LoggedEvent) -> bool {
