@@ -245,7 +245,7 @@ impl Host {
     }
 
     /// Boots the host and starts its engine.
-    pub(super) fn boot(&self) {
+    pub(super) fn boot(self: &Arc<Self>) {
         self.start();
         self.cut(false);
     }
@@ -295,7 +295,7 @@ impl Host {
     }
 
     /// Starts the engine again.
-    pub(super) fn start(&self) {
+    pub(super) fn start(self: &Arc<Self>) {
         if std::mem::replace(&mut self.lock().up, true) {
             return;
         }
@@ -306,6 +306,7 @@ impl Host {
         for name in self.engine.start_all() {
             self.steps
                 .print(format!("{}: {name} starts by itself", self.name));
+            self.schedule_health_check(&name);
         }
     }
 
@@ -626,6 +627,17 @@ impl Host {
         }
     }
 
+    fn schedule_health_check(self: &Arc<Self>, reference: &str) {
+        if let Some((id, started, after)) = self.engine.scheduled_health_check(reference) {
+            let host = Arc::clone(self);
+            self.world.spawn(async move {
+                tokio::time::sleep(after).await;
+                host.while_frozen().await;
+                host.engine.check_health(&id, started);
+            });
+        }
+    }
+
     /// Traces an executed request. After a start, schedules the container's health check and exit.
     fn after_request(
         self: &Arc<Self>,
@@ -657,14 +669,7 @@ impl Host {
         else {
             return;
         };
-        if let Some((id, started, after)) = self.engine.scheduled_health_check(reference) {
-            let host = Arc::clone(self);
-            self.world.spawn(async move {
-                tokio::time::sleep(after).await;
-                host.while_frozen().await;
-                host.engine.check_health(&id, started);
-            });
-        }
+        self.schedule_health_check(reference);
         let Some((id, started, seconds, code)) = self.engine.scheduled_exit(reference) else {
             return;
         };

@@ -51,6 +51,10 @@ pub(crate) fn suite() -> Suite {
             "a_rollback_starts_stopped_dependents",
             updates::stopped_dependent,
         ),
+        case(
+            "a_failed_migration_only_delays_clients",
+            updates::failed_migration,
+        ),
         case("an_unhealthy_container_is_restarted", unhealthy::restart),
     ];
     Suite::new(

@@ -212,3 +212,16 @@ pub(super) fn stopped_dependent(lab: &Lab) -> Result<()> {
     shop.deploy_broken("crash")?;
     cluster.assert_output("inspect -f {{.State.Status}} shop-proxy-1", "running")
 }
+
+pub(super) fn failed_migration(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = "{volumes: {data: {}}, services: {migrate: {image: busybox, command: 'test $VERSION = v1'}, \
+        web: {volumes: ['data:/data'], depends_on: {migrate: {condition: service_completed_successfully}}}}}";
+    let shop = Shop::new(cluster.docker(), 1, file)?;
+    shop.deploy("v1")?;
+    let served = under_load(&[lab.host(0).address()], || {
+        shop.run("v2", "up -d")?.error_text()?;
+        shop.settled_version().map(drop)
+    })?;
+    assert_served(&served, &["v1"])
+}

@@ -13,6 +13,8 @@ use flotilla_state::DeferredJob;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// A job that succeeds but is needed again more than this many times in a row backs off too.
 const MAX_IMMEDIATE_REPEATS: u32 = 3;
+/// A deploy's job that was not needed for this long belongs to another step. Each failed deploy renames the same container twice.
+const DEPLOY_PAUSE: Duration = Duration::from_millis(250);
 /// The time after which an unused job is forgotten.
 const RETENTION: Duration = Duration::from_secs(300);
 
@@ -55,6 +57,9 @@ impl Attempts {
         }
         if now < attempt.due {
             return Admission::Later(attempt.due);
+        }
+        if matches!(job, Job::Deploy(..)) && now >= attempt.due + DEPLOY_PAUSE {
+            attempt.times = 0;
         }
         attempt.is_running = true;
         attempt.times += 1;

@@ -2,21 +2,27 @@
 //! a pause in which Compose had nothing to wait for.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use api_compat::extensions::labels;
 use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_state::{DeployStep, Participant};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
+use super::requests::is_hidden;
 use super::{COMPLETED, depends_on, is_hook, project_containers};
 use crate::reconcile::Progress;
 use crate::view::View;
 
+/// The condition with which a service waits for the health check of another.
+const HEALTHY: &str = "service_healthy";
 /// The longest pause between the create, stop, removal and rename of one replica. Compose sends them in a row.
 const SWAP_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 /// The longest pause after that.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// The longest pause after a failure at which Compose ends, unless the dependency is optional. The ingress holds clients for longer.
+const FAILURE_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
 /// The interval at which a deploy records that its client has a reason to wait.
 const EXTENSION_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// The longest wait for a migration or a health check.
@@ -45,7 +51,11 @@ pub(super) fn decide(
     } else {
         // The client may be busy with the project's other services.
         (
-            START_TIMEOUT,
+            if has_failure(view, service, created) {
+                FAILURE_TIMEOUT
+            } else {
+                START_TIMEOUT
+            },
             pause(view, view.cluster.deploys_in(&service.project)),
         )
     };
@@ -86,13 +96,6 @@ fn is_creating(view: &View<'_>, progress: &Progress<'_>, members: &[Participant<
 /// Returns true if Compose may be waiting for a container of the project: for a request, a hook, a migration or a health check.
 fn is_waiting(view: &View<'_>, progress: &Progress<'_>, service: &ComposeService) -> bool {
     let containers = project_containers(view, service);
-    let is_awaited = |container: &Container, condition: &str| {
-        let name = container.label(labels::COMPOSE_SERVICE).unwrap_or_default();
-        let mut unstarted = containers
-            .iter()
-            .filter(|other| other.state == RunState::Created);
-        unstarted.any(|other| depends_on(other, &name, condition))
-    };
     let is_successor = |container: &Container| {
         let found = container
             .request
@@ -101,9 +104,9 @@ fn is_waiting(view: &View<'_>, progress: &Progress<'_>, service: &ComposeService
     };
     let is_working = |container: &Container| {
         is_hook(container)
-            || is_awaited(container, COMPLETED)
+            || is_awaited(&containers, container, COMPLETED)
             || (container.health() == "starting"
-                && (is_successor(container) || is_awaited(container, "service_healthy")))
+                && (is_successor(container) || is_awaited(&containers, container, HEALTHY)))
     };
     containers.iter().any(|container| {
         container.request.is_some_and(progress.is_busy)
@@ -111,4 +114,34 @@ fn is_waiting(view: &View<'_>, progress: &Progress<'_>, service: &ComposeService
                 && view.is_up(container.host.id)
                 && is_working(container))
     })
+}
+
+/// Returns true if a dependency in the project has failed, or another of its services was rolled back after `since`.
+fn has_failure(view: &View<'_>, service: &ComposeService, since: Timestamp) -> bool {
+    let containers = project_containers(view, service);
+    let has_failed = |container: &Arc<Container>| {
+        let has_error = container.exit_code().is_some_and(|code| code != 0);
+        (has_error && is_awaited(&containers, container, COMPLETED))
+            || ((has_error || container.health() == "unhealthy")
+                && is_awaited(&containers, container, HEALTHY))
+    };
+    // The old containers of a deploy may have been stopped.
+    let mut listed = containers
+        .iter()
+        .filter(|container| !is_hidden(view.cluster, container));
+    listed.any(has_failed)
+        || view.cluster.failed_deploys().iter().any(|failure| {
+            failure.at > since
+                && (&failure.service.project, &failure.service.team)
+                    == (&service.project, &service.team)
+        })
+}
+
+/// Returns true if a container of the project that has not started depends on this one.
+fn is_awaited(project: &[Arc<Container>], container: &Container, condition: &str) -> bool {
+    let name = container.label(labels::COMPOSE_SERVICE).unwrap_or_default();
+    let mut unstarted = project
+        .iter()
+        .filter(|other| other.state == RunState::Created);
+    unstarted.any(|other| depends_on(other, &name, condition))
 }

@@ -72,20 +72,21 @@ impl Scheduler {
         create_spec: Option<BlobId>,
         random: &Random<'_>,
     ) -> Result<Placed, Unplaceable> {
-        let mut place = |input: &CreateInput<'_>, deploy: Option<NewSuccessor>| {
-            let (choice, warning) =
-                self.place_with_headroom(view, input, image, excluded_nodes, named, random)?;
-            let mut reservation = choice.reservation(view, input, named, create_spec);
-            reservation.deploy = deploy.map(Box::new);
-            Ok(Placed {
-                choice,
-                reservation,
-                warning,
-            })
-        };
+        let mut place =
+            |input: &CreateInput<'_>, deploy: Option<NewSuccessor>| -> Result<_, Unplaceable> {
+                let (choice, warning) =
+                    self.place_with_headroom(view, input, image, excluded_nodes, named, random)?;
+                let mut reservation = choice.reservation(view, input, named, create_spec);
+                reservation.deploy = deploy.map(Box::new);
+                Ok(Placed {
+                    choice,
+                    reservation,
+                    warning,
+                })
+            };
         check_replaced_exists(view, input)?;
         let Some(new) = successor(view, input) else {
-            return place(input, None);
+            return Ok(place(input, None)?.with_warning(no_rollback_warning(view, input)));
         };
         let Some(replaced) = new
             .replaces
@@ -113,17 +114,37 @@ impl Scheduler {
             "{} stops before its successor starts, because {why}",
             new.replica
         );
-        let mut placed = place(
+        let placed = place(
             input,
             Some(NewSuccessor {
                 stops_first: true,
                 ..new
             }),
         )?;
-        placed.warning =
-            Some(Vec::from_iter(placed.warning.into_iter().chain([warning])).join("; "));
-        Ok(placed)
+        Ok(placed.with_warning(Some(warning)))
     }
+}
+
+impl Placed {
+    fn with_warning(self, warning: Option<String>) -> Self {
+        let warnings = self.warning.into_iter().chain(warning);
+        Self {
+            warning: warnings.reduce(|first, second| format!("{first}; {second}")),
+            ..self
+        }
+    }
+}
+
+/// Returns the warning for a service that was stopped before its update. Compose does that when a network changes.
+fn no_rollback_warning(view: &View<'_>, input: &CreateInput<'_>) -> Option<String> {
+    input.start_first?;
+    let replaced = view.replaced(input)?;
+    was_stopped(observed(view, &replaced)?).then(|| {
+        format!(
+            "{} was stopped before its update, so a failure is not rolled back",
+            replaced.name
+        )
+    })
 }
 
 /// Fails if the client is replacing a container that a rollback has removed since the client listed it.
