@@ -297,9 +297,10 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
             .to_owned()
     };
     let nearest = known().map(|other| (distance(&word(label), &word(other)), other));
+    // A few edits turn any short word into `port` or `tls`.
     match nearest
+        .filter(|(edits, other)| *edits <= MAX_TYPO_DISTANCE.min(word(other).len() / 2))
         .min()
-        .filter(|(edits, _)| *edits <= MAX_TYPO_DISTANCE)
     {
         Some((_, nearest)) => reject(format!("did you mean {nearest}?")),
         None => reject(format!(
