@@ -21,10 +21,8 @@ use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
 use crate::{
-    ACCESS, AGENTS, AuditMark, Authority, DEPLOYS, DeferredJob, DeployStep, DesiredService,
-    KEY_ROTATION, MONITORING, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, OWNERS, PROTECTION,
-    RestartStep, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, ServiceChange, TASK_PORTS,
-    TIME_CHANGES, TLS_FILES, TaskStep, TeamStep, UPLOADS, VOLUME_RECOVERY,
+    AuditMark, Authority, DeferredJob, DeployStep, DesiredService, NewFile, RestartStep,
+    ServiceChange, TaskStep, TeamStep,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -729,117 +727,6 @@ pub enum Command {
         /// The steps.
         steps: Vec<TaskStep>,
     },
-}
-
-impl Command {
-    /// Returns the lowest feature level that supports the command. A new command, or a new field that must not be
-    /// ignored, needs a new level.
-    pub fn feature_level(&self) -> u32 {
-        #[expect(
-            clippy::wildcard_enum_match_arm,
-            reason = "all others are of the first level"
-        )]
-        match self {
-            Self::RaiseFeatureLevel { level } => *level,
-            Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
-            Self::StepDeploy { .. } | Self::NoticeRollback { .. } => DEPLOYS,
-            Self::Restart {
-                step: RestartStep::Unhealthy,
-                ..
-            } => DEPLOYS,
-            Self::SetPolicy(policy) if policy.updates_start_first || policy.applies_deploy_keys => {
-                DEPLOYS
-            }
-            Self::SetCreateSpec(new) if new.adopted_ingress.is_some() => DEPLOYS,
-            Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
-            Self::StepTeam { step } if step.needs_owners() => OWNERS,
-            Self::SetPolicy(policy) if policy.refuses_unlisted_users => OWNERS,
-            Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
-            Self::LoseVolume { .. }
-            | Self::HoldUnknownVolume { .. }
-            | Self::LocateVolume { .. } => VOLUME_RECOVERY,
-            Self::StepTasks { steps, .. } if steps.iter().any(TaskStep::needs_safe_updates) => {
-                SAFE_UPDATES
-            }
-            Self::UpdateService {
-                change: ServiceChange::Unchanged(_),
-                ..
-            } => SAFE_UPDATES,
-            Self::Reserve(new) if crate::task_ports::claims(&new.ports).next().is_some() => {
-                TASK_PORTS
-            }
-            Self::SetTime { .. } => TIME_CHANGES,
-            Self::StepMonitoring { .. } => MONITORING,
-            Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
-            Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,
-            Self::RotateKeys(_) | Self::SetFingerprint { .. } => KEY_ROTATION,
-            Self::RecordCertificate { access, .. } if access.fingerprint.is_some() => KEY_ROTATION,
-            Self::StepTeam { .. } | Self::SignOut { .. } | Self::MarkAuditLog { .. } => ACCESS,
-            Self::RecordCertificate { access, .. } if !access.is_default() => ACCESS,
-            Self::ProtectVolume { .. }
-            | Self::StepRepository { .. }
-            | Self::PromoteVolumes { .. }
-            | Self::SetNodeKeys {
-                kind: agent::Kind::Keeper,
-                ..
-            } => PROTECTION,
-            Self::SetNodeKeys { .. } => AGENTS,
-            Self::SetPolicy(policy) if policy.has_agent_settings() => AGENTS,
-            Self::AddNetwork {
-                overlay: Some(overlay),
-                ..
-            } if overlay.is_encrypted => AGENTS,
-            Self::StepUpload { .. } | Self::SetWrittenFile { .. } => UPLOADS,
-            Self::Reserve(new) if new.if_lost.has_files => UPLOADS,
-            Self::SetPolicy(policy) if policy.has_upload_settings() => UPLOADS,
-            Self::ConfirmMove { .. } | Self::CancelMove { .. } | Self::ForgetReplaced { .. } => {
-                SAFE_MOVES
-            }
-            Self::Move { moves, .. } if moves.iter().any(|one| one.group.is_some()) => SAFE_MOVES,
-            Self::Started { .. }
-            | Self::SetCreateSpec(_)
-            | Self::Move { .. }
-            | Self::RetryCreate { .. }
-            | Self::Restart { .. }
-            | Self::ConfirmLost { .. }
-            | Self::BeginVolumeMove(_)
-            | Self::AbortVolumeMove { .. }
-            | Self::EndVolumeMove { .. }
-            | Self::UpdateNode {
-                with_volumes: true, ..
-            }
-            | Self::Maintain { .. }
-            | Self::ResetNodeLosses { .. } => MOVES,
-            Self::StepTasks { steps, .. } if steps.iter().any(TaskStep::needs_safe_moves) => {
-                SAFE_MOVES
-            }
-            Self::SetSwarm { .. }
-            | Self::LeaveSwarm { .. }
-            | Self::AddService { .. }
-            | Self::UpdateService { .. }
-            | Self::ScaleService { .. }
-            | Self::RemoveService { .. }
-            | Self::AddFile(_)
-            | Self::RotateFile { .. }
-            | Self::LabelFile { .. }
-            | Self::RemoveFile { .. }
-            | Self::StepTasks { .. }
-            | Self::LocateManager { .. } => SERVICES,
-            Self::Reserve(new) if new.owner != Owner::Plain => SERVICES,
-            Self::Reserve(new) if new.if_lost.exclusive.is_some() => MOVES,
-            Self::InvalidateCreateSpec { .. } | Self::SetUnmanagedUse { .. } => SAFE_MOVES,
-            Self::ShareTlsFiles { .. } => TLS_FILES,
-            Self::UnwatchVolume { .. } | Self::SetNodeEndpoint { .. } => SAFE_MOVES,
-            Self::AddNetwork {
-                overlay: Some(_), ..
-            }
-            | Self::RenumberNetwork { .. } => OVERLAYS,
-            Self::JoinNetwork { aliases, .. } if !aliases.is_empty() => OVERLAYS,
-            Self::SetPolicy(policy) if policy.has_rescheduling_settings() => SAFE_MOVES,
-            Self::SetPolicy(policy) if policy.has_newer_settings() => NEWER_SETTINGS,
-            _ => 1,
-        }
-    }
 }
 
 /// The node, names and resources reserved for a new container.

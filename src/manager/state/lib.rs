@@ -21,6 +21,7 @@ pub mod connections;
 pub mod deferred;
 mod deploys;
 mod envelope;
+mod feature_levels;
 mod files;
 mod format1;
 mod image_ids;
