@@ -56,7 +56,7 @@ pub(crate) enum Command {
     Node(Node),
     /// Back up, replicate and move volumes
     Volume(Volume),
-    /// List, download and remove the data of bind mounts
+    /// List, download, update and remove the data of bind mounts
     Files(StoredFiles),
     /// Diagnose overlay networks
     Network(Network),

@@ -78,6 +78,8 @@ pub const ENTRY: &str = "com.flotilla.entry";
 pub const UPDATE: &str = "com.flotilla.update";
 /// Whether the `deploy:` section in its Compose file applies to a container: `apply` or `ignore`.
 pub const DEPLOY_KEYS: &str = "com.flotilla.deploy-keys";
+/// What happens to local edits once a container has written to a bound directory: `warn`, `push` or `ignore`.
+pub const LOCAL_EDITS: &str = "com.flotilla.local-edits";
 /// The container's policy for node failure: `move` or `hold`.
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
 /// What happens when a container becomes unhealthy: `restart` or `ignore`.
@@ -221,13 +223,14 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 20] = [
+const CONTAINER_LABELS: [&str; 21] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
     ENTRY,
     UPDATE,
     DEPLOY_KEYS,
+    LOCAL_EDITS,
     ON_NODE_LOSS,
     ON_UNHEALTHY,
     MIN_AVAILABLE,

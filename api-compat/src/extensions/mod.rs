@@ -10,6 +10,7 @@ pub mod ingress;
 pub mod internal_objects;
 pub mod label_warnings;
 pub mod labels;
+pub mod local_edits;
 pub mod original_request;
 pub mod policies;
 pub mod scoped_socket;

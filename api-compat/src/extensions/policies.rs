@@ -14,6 +14,7 @@ use crate::containers::create::Body;
 use crate::extensions::affinity::Affinity;
 use crate::extensions::constraint::Constraint;
 use crate::extensions::labels;
+use crate::extensions::local_edits::LocalEdits;
 use crate::extensions::values;
 use crate::json::view::View;
 use crate::protocol::error::ApiError;
@@ -119,6 +120,9 @@ impl Policies {
         }
         if let Some(word) = text(body, labels::ON_UNHEALTHY) {
             restarts_when_unhealthy(&word)?;
+        }
+        if let Some(word) = text(body, labels::LOCAL_EDITS) {
+            LocalEdits::parse(&word)?;
         }
         if let Some(word) = text(body, labels::DEPLOY_KEYS)
             && values::keyword(&word, &[("apply", ()), ("ignore", ())]).is_none()

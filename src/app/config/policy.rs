@@ -27,6 +27,7 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("keep-replaced", |from| &from.keep_replaced),
     ("update-order", |from| &from.update_order),
     ("deploy-keys", |from| &from.deploy_keys),
+    ("local-edits", |from| &from.local_edits),
     ("node-timeout", |from| &from.node_timeout),
     ("overlay-pool", |from| &from.overlay_pool),
     ("default-network-driver", |from| {

@@ -301,6 +301,13 @@ pub struct Settings {
     #[serde(deserialize_with = "text")]
     pub deploy_keys: Option<String>,
 
+    /// What to do about local edits to a bound directory that containers have written to: `warn` or `ignore` [default: warn]
+    ///
+    /// A warning recreates the container. A cluster that was created before version 0.4 starts with `ignore`.
+    #[arg(long, value_name = "ACTION")]
+    #[serde(deserialize_with = "text")]
+    pub local_edits: Option<String>,
+
     /// Rebalance containers according to the placement strategy: `off` or `auto` [default: off]
     ///
     /// `auto` moves a few containers at a time, like `flotilla rebalance`. With `off`, `docker info` warns when
@@ -466,6 +473,7 @@ impl Settings {
             keep_replaced: one("keep-replaced"),
             update_order: one("update-order"),
             deploy_keys: one("deploy-keys"),
+            local_edits: one("local-edits"),
             rebalance: one("rebalance"),
             cluster_name: one("cluster-name"),
             log: one("log"),

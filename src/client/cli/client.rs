@@ -25,6 +25,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use crate::address::{self, Address};
 use crate::command::Error as CommandError;
+use crate::connect::Managers;
 
 /// A running manager accepts connections immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,6 +86,11 @@ impl Client {
             dialler: Arc::default(),
             timeout: RESPONSE_TIMEOUT,
         }
+    }
+
+    /// Opens connections that stream bodies and fail over to other managers.
+    pub(super) async fn managers(&self) -> anyhow::Result<Managers> {
+        Ok(Managers::at(self.address.endpoint.clone()).await?)
     }
 
     /// Returns a client for requests that may take minutes.

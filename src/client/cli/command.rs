@@ -81,6 +81,9 @@ pub enum Error {
     /// The command would replace a file.
     #[error("{} exists: use --out with another directory, or --force to replace it", .0.display())]
     FileExists(PathBuf),
+    /// An upload or a deploy failed.
+    #[error("{0:#}")]
+    Failed(anyhow::Error),
     /// Output or the async runtime failed.
     #[error(transparent)]
     System(#[from] io::Error),

@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 12;
+pub const FEATURE_LEVEL: u32 = 13;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -58,6 +58,8 @@ pub const TIME_CHANGES: u32 = 10;
 pub const OWNERS: u32 = 11;
 /// The feature level that adds ingress labels on containers, deploys of Compose services, and restarts of unhealthy containers.
 pub const DEPLOYS: u32 = 12;
+/// The feature level that adds revisions, rollouts, pre-deploy commands, uploads for services, and the setting for local edits.
+pub const REVISIONS: u32 = 13;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use flotilla_protocol::agent;
 
 use crate::{
     ACCESS, AGENTS, Command, DEPLOYS, KEY_ROTATION, MONITORING, MOVES, NEWER_SETTINGS, OVERLAYS,
-    OWNERS, PROTECTION, RestartStep, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
+    OWNERS, PROTECTION, REVISIONS, RestartStep, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
     ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES, TaskStep, UPLOADS, VOLUME_RECOVERY,
 };
 
@@ -19,6 +19,7 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::SetPolicy(policy) if policy.warns_of_local_edits => REVISIONS,
             Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
             Self::StepDeploy { .. } | Self::NoticeRollback { .. } => DEPLOYS,
             Self::Restart {

@@ -68,6 +68,9 @@ pub struct Policy {
     /// Whether the `deploy:` keys that Compose does not send are read from the client's files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applies_deploy_keys: bool,
+    /// Whether `up` names the local edits to a directory that containers have written to.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub warns_of_local_edits: bool,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
@@ -102,6 +105,7 @@ impl Default for Policy {
             refuses_unlisted_users: false,
             updates_start_first: false,
             applies_deploy_keys: false,
+            warns_of_local_edits: false,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
         }
@@ -236,6 +240,7 @@ impl Policy {
         Self {
             missing_bind: MissingBind::Auto,
             applies_deploy_keys: true,
+            warns_of_local_edits: true,
             node_ingress: has_ingress.then(Vec::new),
             monitoring: MonitoringSettings::of_new_cluster(),
             ..Self::default()

@@ -26,7 +26,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 36] = [
+pub const KEYS: [&str; 37] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -42,6 +42,7 @@ pub const KEYS: [&str; 36] = [
     "keep-replaced",
     "update-order",
     "deploy-keys",
+    "local-edits",
     "node-timeout",
     "overlay-pool",
     "default-network-driver",
@@ -165,6 +166,9 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "deploy-keys" => {
             policy.applies_deploy_keys = keyword(text, &[("apply", true), ("ignore", false)])?;
         }
+        "local-edits" => {
+            policy.warns_of_local_edits = keyword(text, &[("warn", true), ("ignore", false)])?;
+        }
         "node-timeout" => policy.node_timeout = node_timeout(text)?,
         "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
@@ -221,6 +225,8 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         "update-order" => "stop-first".to_owned(),
         "deploy-keys" if policy.applies_deploy_keys => "apply".to_owned(),
         "deploy-keys" => "ignore".to_owned(),
+        "local-edits" if policy.warns_of_local_edits => "warn".to_owned(),
+        "local-edits" => "ignore".to_owned(),
         "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
         "overlay-pool" => policy.overlay_pool.to_string(),
         "default-network-driver" => match policy.default_network_driver {
@@ -426,6 +432,7 @@ mod tests {
             ("keep-replaced", "0"),
             ("update-order", "Start_First"),
             ("deploy-keys", "Apply"),
+            ("local-edits", "Warn"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
             ("service-hostconfig", "resources"),

@@ -60,12 +60,19 @@ struct Shared {
     roster: Mutex<Roster>,
     upstreams: Mutex<BTreeMap<Endpoint, Arc<Upstream>>>,
     changed: Notify,
+    /// False for a command, which may reach the cluster through a `flotilla connect`.
+    must_be_managers: bool,
 }
 
 impl Managers {
     /// Connects to the first manager that responds, which also determines the cluster.
     pub(super) async fn connect(endpoints: Endpoints) -> Result<Self, Error> {
+        Self::open(endpoints, true).await
+    }
+
+    async fn open(endpoints: Endpoints, must_be_managers: bool) -> Result<Self, Error> {
         let managers = Self(Arc::new(Shared {
+            must_be_managers,
             roster: Mutex::new(Roster::new(endpoints.clone())),
             upstreams: Mutex::default(),
             changed: Notify::new(),
@@ -78,13 +85,13 @@ impl Managers {
         Err(managers.unreachable())
     }
 
-    /// Connects to one manager.
+    /// Connects to one manager, or to a `flotilla connect`.
     pub(crate) async fn at(endpoint: Endpoint) -> Result<Self, Error> {
-        Self::connect(Endpoints {
+        let endpoints = Endpoints {
             named: vec![endpoint],
             ..Endpoints::default()
-        })
-        .await
+        };
+        Self::open(endpoints, false).await
     }
 
     /// Sends a request, whose URI is a path, and streams both bodies. If the manager accepts a client's upgrade, their
@@ -214,7 +221,7 @@ impl Managers {
     fn upstream(&self, endpoint: &Endpoint) -> Arc<Upstream> {
         let mut upstreams = self.0.upstreams.lock();
         Arc::clone(upstreams.entry(endpoint.clone()).or_insert_with(|| {
-            let upstream = Arc::new(Upstream::new(endpoint.clone()));
+            let upstream = Arc::new(Upstream::new(endpoint.clone(), self.0.must_be_managers));
             spawn_detached(
                 tracing::Span::none(),
                 monitor(Arc::downgrade(&self.0), Arc::clone(&upstream)),

@@ -19,7 +19,7 @@ mod server;
 mod splice;
 #[cfg(test)]
 mod tests;
-mod uploads;
+pub(crate) mod uploads;
 mod upstream;
 
 use std::io::{self, Write};

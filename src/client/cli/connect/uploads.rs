@@ -26,8 +26,18 @@ pub(super) async fn send(
     {
         return Ok(managers.send(request).await?);
     }
-    let (mut parts, body) = request.into_parts();
-    let (body, mut report) = (read(body).await?, Report::default());
+    let (parts, body) = request.into_parts();
+    let body = read(body).await?;
+    send_with_files(Request::from_parts(parts, body.clone()), &body, managers).await
+}
+
+/// Repeats a request until the manager has what it needs of the files that the create body `binds` names.
+pub(crate) async fn send_with_files(
+    request: Request<Bytes>,
+    binds: &[u8],
+    managers: &Managers,
+) -> Result<Response<Body>, ApiError> {
+    let ((mut parts, body), mut report) = (request.into_parts(), Report::default());
     for _ in 0..MAX_ROUNDS {
         let value = HeaderValue::try_from(report.to_header());
         parts.headers.insert(
@@ -45,7 +55,7 @@ pub(super) async fn send(
             .ok_or_else(|| ApiError::internal("the manager needs a newer `flotilla connect`"))?;
         let responding = respond(
             challenge,
-            &body,
+            binds,
             &mut report,
             Arc::new(|_| true),
             std::future::ready(Ok(managers.clone())),

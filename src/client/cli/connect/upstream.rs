@@ -36,10 +36,12 @@ pub(super) struct Upstream {
     /// Probes have their own connection, so that a burst of requests cannot delay them.
     prober: Mutex<Option<SendRequest<Body>>>,
     lost: Arc<Notify>,
+    /// True if the endpoint must not be the socket of a `flotilla connect`, which could form a loop.
+    must_be_manager: bool,
 }
 
 impl Upstream {
-    pub(super) fn new(endpoint: Endpoint) -> Self {
+    pub(super) fn new(endpoint: Endpoint, must_be_manager: bool) -> Self {
         let address = Address {
             endpoint: endpoint.clone(),
             origin: Origin::Argument,
@@ -50,6 +52,7 @@ impl Upstream {
             pool: Mutex::default(),
             prober: Mutex::default(),
             lost: Arc::default(),
+            must_be_manager,
         }
     }
 
@@ -105,9 +108,10 @@ impl Upstream {
             Some(sender) => (sender, PROBE_TIMEOUT),
             None => (self.open().await?, FIRST_PROBE_TIMEOUT),
         };
-        let request = Request::get(MANAGERS)
-            .header(HOST, "localhost")
-            .header(PROBE_HEADER, "1");
+        let mut request = Request::get(MANAGERS).header(HOST, "localhost");
+        if self.must_be_manager {
+            request = request.header(PROBE_HEADER, "1");
+        }
         let request = request.body(empty()).map_err(io::Error::other)?;
         let round_trip = async {
             let response = sender.send_request(request).await;

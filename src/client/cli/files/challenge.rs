@@ -13,13 +13,13 @@ use flotilla_model::files::{
 use tokio::task::spawn_blocking;
 
 use super::scan::{self, Scan};
-use super::{compose_file, deploy_section, upload};
+use super::{compose_file, deploy_section, edits, upload};
 use crate::connect::Managers;
 
 /// Returns true if a path is the same file for this process as for the client.
 pub(crate) type Visibility = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// Adds what a manager needs to the report for a request with this body. `managers` is awaited only for an upload.
+/// Adds what a manager needs to the report for a request with this body. `managers` is awaited only if it is needed.
 pub(crate) async fn respond(
     challenge: Challenge,
     body: &[u8],
@@ -28,7 +28,27 @@ pub(crate) async fn respond(
     managers: impl Future<Output = Result<Managers>>,
 ) -> Result<()> {
     let Challenge { salt, limits, need } = challenge;
+    report.edits.get_or_insert_default();
     match need {
+        Need::Edits(volumes) => {
+            let managers = managers.await?;
+            for (source, volume) in volumes {
+                let is_bound = report
+                    .description
+                    .as_ref()
+                    .is_some_and(|known| known.sources.contains_key(&source));
+                ensure!(is_visible(&source), "cannot read {source}");
+                let found = edits::find(
+                    &managers,
+                    &volume,
+                    &source,
+                    limits,
+                    is_bound.then_some(salt),
+                )
+                .await;
+                report.edits.get_or_insert_default().insert(source, found);
+            }
+        }
         Need::Description => {
             let body = View::parse(body)?;
             let (binds, project) = (Bind::all(body), Project::of(body));

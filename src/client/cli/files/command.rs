@@ -1,4 +1,4 @@
-//! `flotilla files`: lists, downloads and removes the data that containers have written to bound paths.
+//! `flotilla files`: lists, downloads, updates and removes the data that containers have written to bound paths.
 
 use std::fs;
 use std::io::{self, BufReader, Seek as _, Write};
@@ -47,6 +47,18 @@ enum Command {
         /// Path to create, which must be missing or empty [default: the bound path]
         destination: Option<PathBuf>,
     },
+    /// Apply local edits to the files that no container has changed, and list the conflicts
+    ///
+    /// Running containers see the new files at once. Do not push the directory of a database.
+    Push {
+        /// Bound path, such as ./jobs, or a name from `flotilla files ls`
+        data: String,
+        /// Local path with the edits [default: the bound path]
+        source: Option<PathBuf>,
+        /// Only list the edits and the conflicts
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Permanently remove data that no container mounts
     #[command(visible_alias = "remove")]
     Rm {
@@ -60,6 +72,8 @@ const EXAMPLES: &str = "\
 Examples:
   Copy what a project has written to ./data:
     flotilla files pull ./data ./data.copy
+  Deploy the edits to a directory in which a container keeps a cache:
+    flotilla files push ./jobs
 
   Start again from the local ./data:
     docker compose down && flotilla files rm ./data && docker compose up -d";
@@ -79,14 +93,27 @@ impl StoredFiles {
                 Command::Ls { .. } => write!(out, "{}", table(&stored))?,
                 Command::Pull { data, destination } => {
                     let found = find(&stored, data)?;
-                    // The manager does not get to choose a local path.
-                    let default = (found.name != *data).then(|| Path::new(data));
-                    let destination = destination.as_deref().or(default);
-                    let destination = destination.ok_or_else(|| {
-                        io::Error::other(format!("name a destination, such as {}", found.source))
-                    })?;
+                    let destination =
+                        local_path(found, data, destination.as_deref(), "destination")?;
                     pull(client, found, &std::path::absolute(destination)?).await?;
                     writeln!(out, "{}", destination.display())?;
+                }
+                Command::Push {
+                    data,
+                    source,
+                    dry_run,
+                } => {
+                    let found = find(&stored, data)?;
+                    let source = local_path(found, data, source.as_deref(), "source")?;
+                    Box::pin(super::edits::push(
+                        client,
+                        &found.name,
+                        source,
+                        *dry_run,
+                        out,
+                    ))
+                    .await
+                    .map_err(Error::Failed)?;
                 }
                 Command::Rm { data } => {
                     for found in data
@@ -105,6 +132,17 @@ impl StoredFiles {
             Ok(())
         })
     }
+}
+
+/// Returns the path that the user has named. The manager does not get to choose a local path.
+fn local_path<'a>(
+    found: &StoredPath,
+    reference: &'a str,
+    given: Option<&'a Path>,
+    role: &str,
+) -> io::Result<&'a Path> {
+    let path = given.or((found.name != reference).then(|| Path::new(reference)));
+    path.ok_or_else(|| io::Error::other(format!("name a {role}, such as {}", found.source)))
 }
 
 fn find<'a>(stored: &'a [StoredPath], reference: &str) -> io::Result<&'a StoredPath> {

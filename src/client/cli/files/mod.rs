@@ -6,6 +6,7 @@
 //! | `challenge` | responds to a manager's requests for files |
 //! | `compose_file` | finds the paths that a project binds |
 //! | `deploy_section` | reads a service's `deploy:` keys |
+//! | `edits` | compares a path with what was deployed, and pushes the difference |
 //! | `scan` | lists and hashes a path |
 //! | `upload` | sends it to the cluster |
 //! | `local_reader` | does all that for a client of a manager's Unix socket; only this module needs Linux |
@@ -14,9 +15,10 @@ pub(crate) mod challenge;
 mod command;
 mod compose_file;
 mod deploy_section;
+mod edits;
 mod local_reader;
 mod scan;
-mod upload;
+pub(crate) mod upload;
 
 pub use command::StoredFiles;
 pub use local_reader::read_for_local_client;

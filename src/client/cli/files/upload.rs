@@ -12,7 +12,7 @@ use flotilla_model::Digest;
 use flotilla_model::admin_api::UPLOADS;
 use flotilla_model::files::{Delta, MANAGER_MAX_BYTES, Manifest, Version, Wanted};
 use flotilla_transport::{Body, collect_limited, empty};
-use http::{Method, Request};
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use tokio::sync::mpsc;
@@ -155,10 +155,20 @@ fn write(wanted: &Wanted, base: &Manifest, manifest: &Manifest, frames: Frames) 
     Ok(total)
 }
 
-async fn call(managers: &Managers, method: Method, path: &str, body: Body) -> Result<Bytes> {
+pub(super) async fn call(
+    managers: &Managers,
+    method: Method,
+    path: &str,
+    body: Body,
+) -> Result<Bytes> {
     let response = managers
         .send(Request::builder().method(method).uri(path).body(body)?)
         .await?;
+    successful_body(response).await
+}
+
+/// Returns the body of a response, or its error message.
+pub(crate) async fn successful_body(response: Response<Body>) -> Result<Bytes> {
     let is_success = response.status().is_success();
     let body = collect_limited(response.into_body(), RESPONSE_MAX_BYTES).await;
     let body = body.map_err(|_| anyhow!("the manager's response is incomplete"))?;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::labels;
+use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::json::view::View as Json;
 use flotilla_model::files::paths::is_everywhere;
 use flotilla_model::files::{
@@ -18,7 +19,7 @@ use flotilla_model::{MissingBind, NodeId, TeamName};
 use flotilla_planner::deploys::keys;
 use flotilla_planner::files::placement::{self, Position};
 use flotilla_planner::files::sources::{Facts, Plan, Survey};
-use flotilla_planner::files::stored;
+use flotilla_planner::files::{edits, stored};
 use flotilla_planner::scheduler::{CreateInput, Unplaceable};
 use flotilla_planner::sockets;
 use futures_util::future::BoxFuture;
@@ -197,8 +198,19 @@ impl Containers {
             .await;
         }
         let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
+        let handling = edits::handling(
+            self.core.cluster().policy(),
+            input.wanted.label(labels::LOCAL_EDITS),
+        );
+        for mount in &mut plan.mounts {
+            mount.pushes_edits = handling == LocalEdits::Push && mount.storage == Storage::Data;
+        }
         self.attach_or_request_uploads(&mut plan, facts, report, likely)
             .await?;
+        if let Some(report) = report.filter(|_| handling != LocalEdits::Ignore) {
+            self.warn_of_edits(&mut plan, report, input.caller.team.as_ref())
+                .await?;
+        }
         if let Some(project) = facts.project {
             // Each node would have its own copy of a writable file.
             let is_file = |bind: &&Bind| {
@@ -263,7 +275,7 @@ impl Containers {
             match mount.version {
                 Some(_) if mount.storage.is_writable() => {}
                 Some(version) => mount.volume = mount.storage.volume(version.id),
-                None if self.files.is_written(mount).await? => {
+                None if !mount.pushes_edits && self.files.is_written(mount).await? => {
                     mount.is_written = true;
                     let data = self.core.view(stored::all_data);
                     plan.pins.extend(
@@ -296,6 +308,36 @@ impl Containers {
                 .files
                 .challenge(team, Need::Content { upload, compare })),
         }
+    }
+
+    /// Adds warnings about the client's edits that the container will not get.
+    async fn warn_of_edits(
+        &self,
+        plan: &mut Plan,
+        report: &Report,
+        team: Option<&TeamName>,
+    ) -> Result<(), Error> {
+        self.files.expect_edits(
+            plan.mounts.iter().filter(|mount| mount.is_written),
+            report,
+            team,
+        )?;
+        for mount in &mut plan.mounts {
+            let reported = report
+                .edits
+                .as_ref()
+                .and_then(|all| all.get(&mount.origin.source));
+            if let Some(edits) = reported.filter(|_| mount.is_written) {
+                (mount.compared, mount.follows_edits) = (edits.version, true);
+                plan.warnings.extend(edits::warning(mount, edits));
+            } else if let Some(version) = mount.version.filter(|_| mount.pushes_edits)
+                && self.files.is_written(mount).await?
+            {
+                let result = self.files.push(&mount.volume, version.id, true).await?;
+                plan.warnings.extend(edits::conflict_warning(mount, result));
+            }
+        }
+        Ok(())
     }
 
     async fn create_as_planned(

@@ -44,33 +44,51 @@ impl Archive {
     pub(super) async fn manifest(mut self, max: Totals) -> Result<Option<Manifest>, Error> {
         let (mut entries, mut totals) = (Vec::new(), Totals::default());
         while let Some(member) = self.next().await? {
-            let size = member.size;
-            let content = match member.kind {
-                EntryType::Directory if entries.len() < DIRECTORIES_MAX => Content::Directory,
-                _ if totals.files == max.files || size > max.bytes - totals.bytes => {
-                    return Ok(None);
-                }
-                EntryType::Symlink => {
-                    Content::Symlink(String::from_utf8_lossy(&member.link).into_owned())
-                }
-                EntryType::Regular => {
-                    self.unread -= size;
-                    Content::File(size, self.reader.hash(size, None).await?)
-                }
-                _ => return Ok(None),
+            let fits = match member.kind {
+                EntryType::Directory => entries.len() < DIRECTORIES_MAX,
+                _ => totals.files < max.files && member.size <= max.bytes - totals.bytes,
             };
-            let id = |id: u64| u32::try_from(id).unwrap_or(u32::MAX);
-            let entry = Entry {
-                path: relative_path(&member),
-                mode: member.mode,
-                owner: (id(member.uid), id(member.gid)),
-                modified: 0,
-                content,
+            if !fits {
+                return Ok(None);
+            }
+            let Some(entry) = self.describe(&member).await? else {
+                return Ok(None);
             };
             totals = totals.with(&entry);
             entries.push(entry);
         }
         Ok(entries.try_into().ok())
+    }
+
+    /// Describes the archived path itself. Returns `None` if it exceeds `max_bytes`, or is of a kind that no upload can have.
+    pub(super) async fn top(mut self, max_bytes: u64) -> Result<Option<Entry>, Error> {
+        match self.next().await? {
+            Some(member) if member.size <= max_bytes => self.describe(&member).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Reads the current entry.
+    async fn describe(&mut self, member: &tar_stream::Entry) -> Result<Option<Entry>, Error> {
+        let content = match member.kind {
+            EntryType::Directory => Content::Directory,
+            EntryType::Symlink => {
+                Content::Symlink(String::from_utf8_lossy(&member.link).into_owned())
+            }
+            EntryType::Regular => {
+                self.unread -= member.size;
+                Content::File(member.size, self.reader.hash(member.size, None).await?)
+            }
+            _ => return Ok(None),
+        };
+        let id = |id: u64| u32::try_from(id).unwrap_or(u32::MAX);
+        Ok(Some(Entry {
+            path: relative_path(member),
+            mode: member.mode,
+            owner: (id(member.uid), id(member.gid)),
+            modified: 0,
+            content,
+        }))
     }
 
     /// Skips the rest of the current entry, and reads the headers of the next.

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api_compat::extensions::labels;
+use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Origin, Report, Storage, Totals};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Digest, NodeId, TeamName};
+use flotilla_planner::files::edits;
 use flotilla_planner::files::stored::{self, Item};
 use flotilla_state::{Command, uploads};
 use flotilla_transport::Body;
@@ -22,7 +25,8 @@ use super::stream::Reader;
 use crate::Error;
 
 impl Files {
-    /// Returns the containers that would get other files if they were created now.
+    /// Returns the containers that would get other files if they were created now, or a warning about edits. Compose prints no
+    /// other warnings than those of a create.
     pub fn outdated<'a>(
         &'a self,
         containers: &'a [Arc<Container>],
@@ -56,23 +60,55 @@ impl Files {
                     false => Err(self.challenge(team, Need::Changes(checks))),
                 };
             };
-            let mut outdated = BTreeSet::new();
-            for (container, mount) in mounts {
-                // If the node does not respond, the create reports that.
-                if changed.contains(&mount.check())
-                    && !self.is_written(&mount).await.unwrap_or(false)
-                {
-                    outdated.insert(container.id);
-                }
-            }
-            Ok(outdated)
+            mounts.retain(|(_, mount)| changed.contains(&mount.check()));
+            self.outdated_by(mounts, report, team).await
         })
+    }
+
+    /// Decides about the mounts whose sources have changed.
+    async fn outdated_by(
+        &self,
+        changed: Vec<(&Arc<Container>, FileMount)>,
+        report: &Report,
+        team: Option<&TeamName>,
+    ) -> Result<BTreeSet<ContainerId>, Error> {
+        let (cluster, mut outdated, mut written) =
+            (self.core.cluster(), BTreeSet::new(), Vec::new());
+        for (container, mount) in changed {
+            // If the node does not respond, the create reports that.
+            if mount.pushes_edits
+                || !(mount.is_written || self.is_written(&mount).await.unwrap_or(false))
+            {
+                outdated.insert(container.id);
+            } else if edits::handling(
+                cluster.policy(),
+                container.label(labels::LOCAL_EDITS).as_deref(),
+            ) != LocalEdits::Ignore
+            {
+                written.push((container.id, mount));
+            }
+        }
+        self.expect_edits(written.iter().map(|(_, mount)| mount), report, team)?;
+        for (container, mount) in written {
+            if let Some(edits) = report
+                .edits
+                .as_ref()
+                .and_then(|all| all.get(&mount.origin.source))
+                && self
+                    .has_applicable(&mount.volume, edits)
+                    .await
+                    .unwrap_or(true)
+            {
+                outdated.insert(container);
+            }
+        }
+        Ok(outdated)
     }
 
     /// Returns a tar archive of data. Its top entry is named `content`.
     pub fn download<'a>(&'a self, volume: &'a str) -> BoxFuture<'a, Result<Body, Error>> {
         Box::pin(async move {
-            let host = self.host(self.data_nodes(volume)?[0])?;
+            let host = self.data_host(volume)?;
             let helper = self.open_volume(&host, volume).await?;
             let body = helper.content().await?;
             // The response ends only once the volume is no longer in use.
@@ -131,7 +167,7 @@ impl Files {
 
     /// Returns true if stored data lacks the part that a container binds.
     pub(crate) async fn lacks_subpath(&self, mount: &FileMount) -> Result<bool, Error> {
-        let host = self.host(self.data_nodes(&mount.volume)?[0])?;
+        let host = self.data_host(&mount.volume)?;
         let helper = self.open_volume(&host, &mount.volume).await?;
         let has_it = helper.has(mount.subpath()).await?;
         helper.close().await;

@@ -1,6 +1,6 @@
 //! Reads and writes one directory of a node through a [helper container](crate::helper_container).
 //!
-//! The directory has `content`, which containers bind, and `seed` and `mount-points`, which describe it.
+//! The directory has `content`, which containers bind, and `seed`, `base` and `mount-points`, which describe it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use api_compat::swarm::task_archive;
 use flotilla_engine::{Host, Removal};
 use flotilla_model::RequestId;
 use flotilla_model::files::{Content, Entry, Hasher, Manifest, Storage, Totals, paths};
+use flotilla_planner::files::edits::{Found, Merge};
 use flotilla_planner::files::seeding::{Seed, Update};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
@@ -37,7 +38,8 @@ pub(super) const SECRETS_DIRECTORY: &str = "/run/flotilla-secrets";
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The mount point, relative to a helper's root.
 const MOUNT: &str = "files";
-const JSON_MAX_BYTES: u64 = 1 << 20;
+/// Enough for the manifest of a million files.
+const JSON_MAX_BYTES: u64 = 512 << 20;
 
 /// A helper container. If it is not closed, it is removed in the background.
 pub(super) struct Helper {
@@ -46,6 +48,8 @@ pub(super) struct Helper {
     image: Option<String>,
     /// Relative to the helper's root.
     directory: String,
+    /// True if containers may write to the content, so that a merge may need its base.
+    keeps_base: bool,
     _in_use: Mark<String>,
 }
 
@@ -61,7 +65,9 @@ impl Files {
             return self.open(host, config, format!("{MOUNT}/{volume}")).await;
         }
         let config = json!({"Binds": [format!("{volume}:/{MOUNT}:nocopy")]});
-        self.open(host, config, MOUNT.to_owned()).await
+        let mut helper = self.open(host, config, MOUNT.to_owned()).await?;
+        helper.keeps_base = Storage::of_volume(volume).is_some_and(Storage::is_writable);
+        Ok(helper)
     }
 
     /// Writes files into an existing volume, each with its path in it.
@@ -113,6 +119,7 @@ impl Files {
             container: created?,
             image: Some(image),
             directory,
+            keeps_base: false,
             _in_use: in_use,
         })
     }
@@ -122,6 +129,20 @@ impl Helper {
     /// Returns what the cluster last wrote. `None` if that is missing or unreadable.
     pub(super) async fn seed(&self) -> Result<Option<Seed>, Error> {
         self.json("seed").await
+    }
+
+    /// Returns the client's files that the cluster last wrote. A volume of version 0.3 has no such list.
+    pub(super) async fn base(&self) -> Result<Option<Manifest>, Error> {
+        self.json("base").await
+    }
+
+    /// Describes one path of the content. A file is read only if it has at most `max_bytes`.
+    pub(super) async fn find(&self, path: &str, max_bytes: u64) -> Result<Found, Error> {
+        let Some(body) = self.download(&paths::join("content", path)).await? else {
+            return Ok(Found::Missing);
+        };
+        let entry = Archive::new(Reader::new(body)).top(max_bytes).await?;
+        Ok(entry.map_or(Found::Other, Found::Entry))
     }
 
     /// Records the paths of the content over which other files are mounted. The engine creates empty files there.
@@ -237,15 +258,45 @@ impl Helper {
             }
             for entry in wanted.entries() {
                 if !update.kept.as_ref().is_some_and(|kept| kept.has(entry)) {
-                    write_header(to, &paths::join(&content, &entry.path), entry).await?;
-                    source.copy(entry, to).await?;
-                    write_padding(to, entry.size()).await?;
+                    write_entry(to, &content, entry, source).await?;
                 }
+            }
+            if self.keeps_base {
+                self.write_base(to, wanted).await?;
             }
             write_file(to, &seed, json!(update.seed).to_string()).await?;
             Ok(writer)
         };
         self.extract(body, writing).await
+    }
+
+    /// Writes the result of a merge. The base comes last, so an interrupted merge can be repeated.
+    pub(super) async fn write_merge(
+        &self,
+        merge: &Merge,
+        source: &mut Source,
+    ) -> Result<(), Error> {
+        let (mut writer, body) = Writer::new();
+        let content = paths::join(&self.directory, "content");
+        let writing = async move {
+            for entry in &merge.writes {
+                write_entry(&mut writer, &content, entry, source).await?;
+            }
+            if let Some(base) = &merge.base {
+                self.write_base(&mut writer, base).await?;
+            }
+            Ok(writer)
+        };
+        self.extract(body, writing).await
+    }
+
+    async fn write_base(&self, to: &mut Writer, base: &Manifest) -> Result<(), Error> {
+        write_file(
+            to,
+            &paths::join(&self.directory, "base"),
+            serde_json::to_vec(base).map_err(failed)?,
+        )
+        .await
     }
 
     /// Replaces the directory with an empty file, since the archive API cannot remove anything.
@@ -339,6 +390,17 @@ pub(super) fn root_owned(mode: u32, content: Content) -> Entry {
         modified,
         content,
     }
+}
+
+async fn write_entry(
+    to: &mut Writer,
+    root: &str,
+    entry: &Entry,
+    source: &mut Source,
+) -> Result<(), Error> {
+    write_header(to, &paths::join(root, &entry.path), entry).await?;
+    source.copy(entry, to).await?;
+    write_padding(to, entry.size()).await
 }
 
 async fn write_file(to: &mut Writer, path: &str, text: impl AsRef<[u8]>) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 mod archive;
 mod collection;
 mod data;
+mod edits;
 mod helper;
 mod node_copies;
 mod replication;

@@ -109,6 +109,12 @@ impl Files {
                 if mount.storage != Storage::Config {
                     self.ensure_mount(host, &mount, refresh).await?;
                 }
+                // A container that has moved would undo the pushes since its deploy.
+                let is_deployed = refresh == Refresh::Always
+                    && (!placement.is_rescheduled() || placement.deploy.is_some());
+                if let Some(version) = mount.version.filter(|_| mount.pushes_edits && is_deployed) {
+                    self.push(&mount.volume, version.id, false).await?;
+                }
             }
             Ok(())
         })
@@ -227,22 +233,24 @@ impl Files {
             .await
     }
 
-    async fn update(
+    /// Brings content to another version. Returns false, and changes nothing, if a container has written to it.
+    pub(super) async fn update(
         &self,
         helper: &Helper,
         seed: Option<Seed>,
         id: Digest,
         is_running: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let mut source = self.read(id).await?;
         let wanted = Arc::clone(&source.manifest);
         let Some(present) = helper.unwritten(seed).await? else {
-            return Ok(());
+            return Ok(false);
         };
         let in_use = "a file has replaced a directory that running containers use: stop them first";
         let update = Update::of_unwritten(present, &wanted, id, is_running);
         let update = update.ok_or_else(|| Error::Conflict(in_use.to_owned()))?;
-        helper.write(&wanted, &mut source, &update).await
+        helper.write(&wanted, &mut source, &update).await?;
+        Ok(true)
     }
 
     /// Creates a volume unless it exists, and returns its directory on the node.

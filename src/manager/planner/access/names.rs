@@ -33,6 +33,7 @@ pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::TRUSTED_PROXIES,
     labels::UPDATE,
     labels::DEPLOY_KEYS,
+    labels::LOCAL_EDITS,
 ];
 
 /// Checks the name of a new object. An empty one is generated later.

@@ -1,5 +1,6 @@
 //! Decisions about bind mounts and files from clients. See `docs/architecture/files.md`.
 
+pub mod edits;
 pub mod placement;
 pub mod seeding;
 pub mod sources;

@@ -1,7 +1,7 @@
 //! Decides whether the client's content is written into a volume.
 //!
-//! **Invariant**: once a container has added, changed or removed any file, nothing is written. Merging two versions of a
-//! database file by file would corrupt it.
+//! **Invariant**: once a container has added, changed or removed any file, nothing is written unless the user [asks for it](super::edits).
+//! Merging two versions of a database file by file would corrupt it.
 
 use std::collections::BTreeSet;
 

@@ -52,6 +52,8 @@ impl Data {
             version: None,
             is_written: false,
             follows_edits: false,
+            compared: None,
+            pushes_edits: false,
         }
     }
 }

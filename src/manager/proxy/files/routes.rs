@@ -1,16 +1,19 @@
 //! `/flotilla/v1/files` and `/flotilla/v1/uploads`. Unlike the rest of the admin API, their bodies are streamed, so a
 //! request is not retried if the leader changes.
 
+use std::sync::Arc;
+
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_control::{Leader, VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::EngineCall;
 use flotilla_model::admin_api::{FILES, UPLOADS};
-use flotilla_model::files::Storage;
 use flotilla_model::files::paths::below;
+use flotilla_model::files::{Need, Report, Storage, Wanted};
 use flotilla_model::{Caller, Digest, ManagerId};
 use flotilla_planner::access::roles::Permission;
 use flotilla_planner::files::stored;
+use flotilla_runtime::spawn::run_to_completion;
 use flotilla_transport::Body;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -35,6 +38,9 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
     Some(match (method.as_str(), parts.as_slice()) {
         ("GET", ["files"]) => Action::read("files.list", Permission::Deploy, ""),
         ("GET", ["files", name, "archive"]) => change("files.download", name),
+        ("GET", ["files", _, "base"]) => Action::read("files.inspect", Permission::Deploy, ""),
+        ("POST", ["files", name, "push"]) => change("files.push", name),
+        ("POST", ["files", name, "compare"]) => change("files.compare", name),
         ("DELETE", ["files", name]) => change("files.remove", name),
         ("GET", ["uploads", _] | ["uploads", _, "manifest"]) => {
             Action::read("upload.inspect", Permission::Deploy, "")
@@ -82,6 +88,13 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
             *reply.body_mut() = files.download(name).await.map_err(from_manager)?;
             return Ok(reply);
         }
+        (Method::GET, ["files", name, "base"]) => {
+            return reply::ok_json(&files.base(name).await.map_err(from_manager)?);
+        }
+        (Method::POST, ["files", name, verb @ ("push" | "compare")]) => {
+            let report = super::report(request.headers())?.unwrap_or_default();
+            return push(proxy, name, &report, caller, *verb == "compare").await;
+        }
         (Method::DELETE, ["files", name]) => remove(proxy, name, &peer.caller).await?,
         (Method::GET, ["uploads", upload]) => drop(own(upload)?),
         (Method::GET, ["uploads", upload, "manifest"]) => {
@@ -94,6 +107,59 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
         _ => return Err(ApiError::page_not_found()),
     }
     Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+/// Applies the edits in the path that a report describes, once the client has uploaded it.
+async fn push(
+    proxy: &Proxy,
+    name: &str,
+    report: &Report,
+    caller: &Caller,
+    is_dry_run: bool,
+) -> Outcome {
+    let (files, team) = (&proxy.manager.files, caller.team.as_ref());
+    let node = files
+        .data_nodes(name)
+        .map_err(from_manager)?
+        .first()
+        .copied();
+    let Some(description) = &report.description else {
+        return Err(from_manager(files.challenge(team, Need::Description)));
+    };
+    let source = description
+        .sources
+        .keys()
+        .next()
+        .ok_or_else(|| ApiError::bad_parameter("the request names no path"))?;
+    let uploaded = report
+        .uploads
+        .get(source)
+        .and_then(|version| files.upload_for(team, version.id).ok());
+    let Some(upload) = uploaded else {
+        let base = proxy
+            .manager
+            .view(|view| stored::latest(view, team, source));
+        let upload = vec![Wanted {
+            source: source.clone(),
+            base,
+            node,
+            is_secret: false,
+        }];
+        return Err(from_manager(files.challenge(
+            team,
+            Need::Content {
+                upload,
+                compare: Vec::new(),
+            },
+        )));
+    };
+    // An interrupted write would leave a truncated file.
+    let (files, name) = (Arc::clone(files), name.to_owned());
+    let pushed =
+        run_to_completion(async move { files.push(&name, upload.id, is_dry_run).await }).await;
+    let pushed =
+        pushed.ok_or_else(|| ApiError::internal("internal error: see the manager's log"))?;
+    reply::ok_json(&pushed.map_err(from_manager)?)
 }
 
 async fn forward(

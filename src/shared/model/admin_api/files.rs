@@ -37,3 +37,23 @@ pub enum StoredKind {
     /// One version of the client's content. It is removed once no container uses it.
     Upload,
 }
+
+/// The outcome of applying a client's edits to data. Paths are relative to the bound path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PushResult {
+    /// The files that were added or replaced.
+    pub updated: Vec<String>,
+    /// The edits that were not applied.
+    pub conflicts: Vec<PushConflict>,
+}
+
+/// An edit that was not applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PushConflict {
+    /// The file.
+    pub path: String,
+    /// The reason.
+    pub reason: String,
+}

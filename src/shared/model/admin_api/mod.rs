@@ -39,7 +39,7 @@ pub use certificates::{
 };
 pub use decisions::{Decision, Standing};
 pub use disks::{CollectedImage, DISKS, Disk, IMAGE_GC, ImageGcRequest, NodeDisks};
-pub use files::{FILES, StoredKind, StoredPath, UPLOADS};
+pub use files::{FILES, PushConflict, PushResult, StoredKind, StoredPath, UPLOADS};
 pub use keys::{KeyRotation, KeyRotationRequest, ROTATE_KEYS};
 pub use links::{LINKS, Link, LinkRequest};
 pub use managers::{Build, JoinToken, JoinTokenRequest, ListedManager, Manager, ManagerRole};

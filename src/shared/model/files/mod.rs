@@ -2,6 +2,7 @@
 
 mod binds;
 mod deploy_keys;
+mod edits;
 mod manifest;
 mod mounts;
 pub mod paths;
@@ -10,6 +11,7 @@ mod upload;
 
 pub use binds::{Bind, Project};
 pub use deploy_keys::DeployKeys;
+pub use edits::{Edits, list_paths};
 pub use manifest::{Content, Delta, Entry, Hasher, InvalidManifest, Manifest, Totals};
 pub use mounts::{
     DATA_PREFIX, FileMount, Origin, Storage, edit_list, with_node_paths, without_client_binds,

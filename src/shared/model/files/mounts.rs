@@ -56,6 +56,12 @@ pub struct FileMount {
     pub is_written: bool,
     /// A change on the client makes the container outdated.
     pub follows_edits: bool,
+    /// The client's content when it was last compared with a written volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compared: Option<Version>,
+    /// The client's content is merged into the volume even if a container has written to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pushes_edits: bool,
 }
 
 /// The client's path that a volume stands for.
@@ -163,7 +169,7 @@ impl FileMount {
     pub fn check(&self) -> Check {
         Check {
             source: self.origin.source.clone(),
-            version: self.version,
+            version: self.version.or(self.compared),
         }
     }
 

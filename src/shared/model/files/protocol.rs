@@ -11,12 +11,12 @@ use api_compat::json::view::View;
 use api_compat::protocol::route::Operation;
 use serde::{Deserialize, Serialize};
 
-use super::{DeployKeys, Totals};
+use super::{DeployKeys, Edits, Totals};
 use crate::{Digest, NodeId};
 
 /// The request header that carries a [`Report`].
 pub const HEADER: &str = "flotilla-files";
-/// Limits the challenges for one request. A create needs two, unless nodes or uploads change meanwhile.
+/// Limits the challenges for one request. A create needs up to three, unless nodes or uploads change meanwhile.
 pub const MAX_ROUNDS: usize = 6;
 /// The argument with which a manager starts its own program for a [`LocalRead`].
 pub const READER_COMMAND: &str = "read-client-files";
@@ -39,6 +39,8 @@ pub struct Report {
     pub contents: BTreeMap<String, Option<Digest>>,
     /// The response to [`Need::Changes`]: the checks that found a change.
     pub changed: Option<Vec<Check>>,
+    /// The responses to [`Need::Edits`], by path. `None` if the program is too old to give them.
+    pub edits: Option<BTreeMap<String, Edits>>,
 }
 
 /// The paths that a create binds, on the client's machine.
@@ -133,6 +135,8 @@ pub enum Need {
     },
     /// Which of these paths have changed.
     Changes(Vec<Check>),
+    /// How these paths differ from what the client last wrote into their volumes, which are the values.
+    Edits(BTreeMap<String, String>),
 }
 
 /// A path to upload.

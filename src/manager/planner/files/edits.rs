@@ -1,0 +1,274 @@
+//! Decides about a client's edits to a directory that containers have written to.
+//!
+//! A merge compares three versions of each file: the *base*, which the cluster last wrote, the client's, and the node's.
+//!
+//! **Invariant**: nothing that a container has added, changed or removed is undone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::extensions::labels;
+use api_compat::extensions::local_edits::LocalEdits;
+use flotilla_model::Policy;
+use flotilla_model::admin_api::{PushConflict, PushResult};
+use flotilla_model::files::{Content, Edits, Entry, FileMount, Manifest, list_paths};
+
+/// What a node has at a path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    /// Nothing.
+    Missing,
+    /// A file, directory or link.
+    Entry(Entry),
+    /// Something that matches neither the base nor the client's version, such as a pipe or a much larger file.
+    Other,
+}
+
+/// The outcome of a merge.
+#[derive(Debug, Default)]
+pub struct Merge {
+    /// The entries to write, in the order of the client's manifest.
+    pub writes: Vec<Entry>,
+    /// The base for the next merge. `None` if it stays as it is.
+    pub base: Option<Manifest>,
+    /// What the client is told.
+    pub result: PushResult,
+}
+
+/// Returns what to do with the edits for a container with this value of the label.
+pub fn handling(policy: &Policy, label: Option<&str>) -> LocalEdits {
+    let default = if policy.warns_of_local_edits {
+        LocalEdits::Warn
+    } else {
+        LocalEdits::Ignore
+    };
+    label
+        .and_then(|text| LocalEdits::parse(text).ok())
+        .unwrap_or(default)
+}
+
+/// Returns the warning about edits that a new container does not get.
+pub fn warning(mount: &FileMount, edits: &Edits) -> Option<String> {
+    // Only the name of the volume finds the data from another checkout.
+    let (path, volume, label) = (&mount.origin.path, &mount.volume, labels::LOCAL_EDITS);
+    if let Some(error) = &edits.error {
+        return Some(format!(
+            "any local edits to {path} were not deployed, and cannot be listed: {error:.500}"
+        ));
+    }
+    (edits.count > 0).then(|| {
+        format!(
+            "these local edits were not deployed, because a container has written to {path}: {}. Apply them with \
+             `flotilla files push {volume} {path}`, or set the label {label} to push or ignore",
+            list_paths(path, &edits.paths, edits.count)
+        )
+    })
+}
+
+/// Returns the warning about the conflicts of a container that gets all other edits.
+pub fn conflict_warning(mount: &FileMount, result: PushResult) -> Option<String> {
+    let (path, volume) = (&mount.origin.path, &mount.volume);
+    let conflicts = Vec::from_iter(result.conflicts.into_iter().map(|conflict| conflict.path));
+    (!conflicts.is_empty()).then(|| {
+        format!(
+            "these local edits were not deployed: {}. `flotilla files push --dry-run {volume} {path}` shows why",
+            list_paths(path, &conflicts, conflicts.len())
+        )
+    })
+}
+
+/// Returns the paths that [`merge`] needs from the node: the edited ones and their directories, each of which comes first.
+pub fn paths_to_read<'a>(base: &'a Manifest, wanted: &'a Manifest) -> BTreeSet<&'a str> {
+    let edited = changed(base, wanted).chain(base.missing_in(wanted));
+    edited
+        .flat_map(|entry| ancestors(&entry.path).chain([&*entry.path]))
+        .collect()
+}
+
+/// Returns the directories above a path, from the top.
+pub fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    let inner = path.match_indices('/').map(|(at, _)| &path[..at]);
+    (!path.is_empty()).then_some("").into_iter().chain(inner)
+}
+
+/// Decides about each edit. `found` need not have the paths below something that is no directory.
+pub fn merge(base: &Manifest, wanted: &Manifest, mut found: BTreeMap<String, Found>) -> Merge {
+    let (mut merge, mut settled) = (Merge::default(), Vec::new());
+    for entry in changed(base, wanted) {
+        let present = found.get(&entry.path).unwrap_or(&Found::Missing);
+        let is_reachable =
+            ancestors(&entry.path).all(|above| found.get(above).is_some_and(Found::is_directory));
+        let decision = if is_reachable {
+            decide(base.get(&entry.path), entry, present)
+        } else {
+            Err("a container has removed or replaced its directory")
+        };
+        match decision {
+            Ok(write) => {
+                settled.push(entry.clone());
+                found.insert(entry.path.clone(), Found::Entry(entry.clone()));
+                merge.writes.extend(write);
+            }
+            Err(reason) => merge.add_conflict(entry, reason),
+        }
+    }
+    let mut removed = BTreeSet::new();
+    for entry in base.missing_in(wanted) {
+        match found.get(&entry.path) {
+            None | Some(Found::Missing) => drop(removed.insert(entry.path.clone())),
+            Some(_) if entry.content == Content::Directory => {}
+            // The archive API of engines cannot remove a file.
+            Some(_) => merge.add_conflict(entry, "a push removes no files"),
+        }
+    }
+    let files = merge
+        .writes
+        .iter()
+        .filter(|entry| entry.content != Content::Directory);
+    merge.result.updated = files.map(|entry| entry.path.clone()).collect();
+    merge.base = base
+        .with(&removed, &settled)
+        .ok()
+        .filter(|next| next != base);
+    merge
+}
+
+impl Found {
+    /// Returns true for a directory.
+    pub fn is_directory(&self) -> bool {
+        self.has(&Content::Directory)
+    }
+
+    /// Returns true if the node has this content.
+    pub fn has(&self, content: &Content) -> bool {
+        matches!(self, Self::Entry(entry) if entry.content == *content)
+    }
+}
+
+impl Merge {
+    fn add_conflict(&mut self, entry: &Entry, reason: &str) {
+        self.result.conflicts.push(PushConflict {
+            path: entry.path.clone(),
+            reason: reason.to_owned(),
+        });
+    }
+}
+
+/// Returns the entries that the client has added or changed. Other owners or modes may just mean another checkout.
+fn changed<'a>(base: &'a Manifest, wanted: &'a Manifest) -> impl Iterator<Item = &'a Entry> {
+    wanted
+        .entries()
+        .iter()
+        .filter(|entry| !base.has_content(entry))
+}
+
+/// Returns the entry to write, `None` if the node has it already, or the conflict.
+fn decide(
+    base: Option<&Entry>,
+    wanted: &Entry,
+    present: &Found,
+) -> Result<Option<Entry>, &'static str> {
+    match (base, present) {
+        _ if present.has(&wanted.content) => Ok(None),
+        (None, Found::Missing) => Ok(Some(wanted.clone())),
+        (None, _) => Err("the node has another version of it"),
+        (Some(_), Found::Missing) => Err("a container has removed it"),
+        _ if present.is_directory() => Err("it is a directory on the node"),
+        // Many entrypoints change owners and modes.
+        (Some(base), Found::Entry(present)) if present.content == base.content => Ok(Some(Entry {
+            owner: present.owner,
+            mode: if wanted.mode == base.mode {
+                present.mode
+            } else {
+                wanted.mode
+            },
+            ..wanted.clone()
+        })),
+        (Some(_), _) => Err("a container has changed it"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::files::Hasher;
+
+    use super::*;
+
+    /// Reads `directory`, `file=text` and `link>target`.
+    fn tree(text: &str) -> Manifest {
+        let entry = |word: &str| {
+            let (path, content) = match (word.split_once('='), word.split_once('>')) {
+                (Some((path, text)), _) => (path, Content::File(1, Hasher::of(text))),
+                (_, Some((path, target))) => (path, Content::Symlink(target.to_owned())),
+                _ => (word, Content::Directory),
+            };
+            Entry {
+                path: path.to_owned(),
+                mode: 0o644,
+                owner: (0, 0),
+                modified: 0,
+                content,
+            }
+        };
+        let entries: Vec<_> = text.split_whitespace().chain([""]).map(entry).collect();
+        entries.try_into().expect("a tree")
+    }
+
+    #[test]
+    fn only_files_that_no_container_changed_are_written() {
+        for (base, client, node, updated, conflicts, next) in [
+            ("a=1", "a=2", "a=1 cache=1", "a", "", "a=2"),
+            ("a=1 b=1", "a=2 b=2", "a=3 b=1", "b", "a", "a=1 b=2"),
+            ("a=1", "a=1", "a=3", "", "", "a=1"),
+            ("a=1", "a=2", "a=2", "", "", "a=2"),
+            ("a=1", "a=2", "", "", "a", "a=1"),
+            ("", "d d/a=1", "", "d/a", "", "d d/a=1"),
+            ("", "a=1", "a=2", "", "a", ""),
+            ("d", "d d/a=1", "d>/etc", "", "d/a", "d"),
+            ("d", "d d/a=1", "", "", "d/a", "d"),
+            ("d", "d=1", "d d/data=1", "", "d", "d"),
+            ("a=1", "a a/b=1", "a=1", "a/b", "", "a a/b=1"),
+            ("a=1 b=1", "", "a=1", "", "a", "a=1"),
+        ] {
+            let case = format!("{base} | {client} | {node}");
+            let [base, client, node, next] = [base, client, node, next].map(tree);
+            let find = |path: &str| {
+                (
+                    path.to_owned(),
+                    node.get(path).cloned().map_or(Found::Missing, Found::Entry),
+                )
+            };
+            let merged = merge(
+                &base,
+                &client,
+                paths_to_read(&base, &client)
+                    .into_iter()
+                    .map(find)
+                    .collect(),
+            );
+            let refused = Vec::from_iter(
+                merged
+                    .result
+                    .conflicts
+                    .iter()
+                    .map(|conflict| &*conflict.path),
+            );
+            assert_eq!(merged.result.updated.join(" "), updated, "{case}");
+            assert_eq!(refused.join(" "), conflicts, "{case}");
+            assert_eq!(merged.base.unwrap_or(base), next, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_list_reveals_no_new_names() {
+        let (base, client) = (tree("a=1 b=1 c=1"), tree("a=2 c=1 new=1"));
+        let edits = Edits::between(&base, &client, false);
+        assert_eq!(
+            list_paths("./jobs", &edits.paths, edits.count),
+            "./jobs/a, ./jobs/b and 1 more"
+        );
+        assert_eq!(
+            Edits::between(&base, &client, true).paths,
+            ["a", "new", "b"]
+        );
+    }
+}
