@@ -114,6 +114,8 @@ pub const LISTEN: &str = "com.flotilla.listen";
 pub const DRAIN: &str = "com.flotilla.drain";
 /// The services that a service waits for, such as `db:healthy,migrate:completed`.
 pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
+/// The uploads that a service's read-only binds get, as a JSON object by source. The cluster sets it.
+pub const UPLOADS: &str = "com.flotilla.uploads";
 /// A service's autoscaling range. Also the prefix of the autoscaling options.
 pub const SCALE: &str = "com.flotilla.scale";
 /// On a volume: `shared` or `per-node`.
@@ -321,7 +323,7 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
     if !label.starts_with(PREFIX)
         || has_effect
         || is_hidden(label)
-        || [NODE, SUPERSEDED].contains(&label)
+        || [NODE, SUPERSEDED, UPLOADS].contains(&label)
     {
         return Ok(());
     }

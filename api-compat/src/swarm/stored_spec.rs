@@ -175,6 +175,27 @@ fn network_lists(root: View<'_>) -> Vec<View<'_>> {
     networks
 }
 
+/// Returns the value of one of the service's own labels.
+pub fn label(text: &str, name: &str) -> Option<String> {
+    let all = View::parse(text.as_bytes()).ok()?.get_folded("Labels")?;
+    Some(all.get(name)?.str()?.into_owned())
+}
+
+/// Sets one of the service's own labels, or removes it.
+pub fn with_label(text: &str, name: &str, value: Option<&str>) -> Result<String, ApiError> {
+    let mut all = ServiceSpec::parse(text)?.labels;
+    all.remove(name);
+    all.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    edited(text, |edit| {
+        put(
+            edit,
+            edit.root(),
+            "Labels",
+            &serde_json::json!(all).to_string(),
+        )
+    })
+}
+
 /// Replaces the image, for example to pin its digest.
 pub fn with_image(text: &str, image: &str) -> Result<String, ApiError> {
     edited(text, |edit| {

@@ -211,7 +211,7 @@ pub(super) fn container_affecting_labels(
     spec: &ServiceSpec,
 ) -> impl Iterator<Item = (&String, &String)> {
     let is_relevant = |label: &str| {
-        [labels::HOST_CONFIG, labels::SOCKET].contains(&label)
+        [labels::HOST_CONFIG, labels::SOCKET, labels::UPLOADS].contains(&label)
             || generic_resources::resource(label).is_some()
     };
     spec.labels

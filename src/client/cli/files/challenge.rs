@@ -51,7 +51,10 @@ pub(crate) async fn respond(
         }
         Need::Description => {
             let body = View::parse(body)?;
-            let (binds, project) = (Bind::all(body), Project::of(body));
+            let (binds, project) = (
+                [Bind::all(body), Bind::of_service(body)].concat(),
+                Project::of(body),
+            );
             report.description = Some(
                 spawn_blocking(move || describe(&binds, project.as_ref(), &*is_visible)).await?,
             );

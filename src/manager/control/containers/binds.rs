@@ -240,7 +240,7 @@ impl Containers {
         Ok(created)
     }
 
-    fn expect_description(
+    pub(super) fn expect_description(
         &self,
         report: Option<&Report>,
         team: Option<&TeamName>,

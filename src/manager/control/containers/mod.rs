@@ -15,6 +15,7 @@ mod restarts;
 mod resumed_create;
 mod reverts;
 mod routed;
+mod service_binds;
 mod sockets;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;

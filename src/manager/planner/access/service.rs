@@ -17,12 +17,13 @@ use super::assignment::stack_in;
 use super::container::{self, Source};
 use super::references::{BUILTIN_NETWORKS, check_endpoint};
 use super::{admin_only, check_name, check_references, names, ownership, projects};
+use crate::files;
 use crate::view::View;
 
 /// Tasks beyond the quota stay pending, and cost the managers memory.
 const MAX_TASKS: u64 = 1000;
 /// Flotilla's labels that a team may put on services, besides those for autoscaling.
-const LABELS: [&str; 12] = [
+const LABELS: [&str; 13] = [
     labels::BACKEND_PROTOCOL,
     labels::DEPENDS_ON,
     labels::DRAIN,
@@ -35,6 +36,7 @@ const LABELS: [&str; 12] = [
     labels::SOCKET,
     labels::TLS,
     labels::TRUSTED_PROXIES,
+    labels::UPLOADS,
 ];
 
 /// Returns the spec to store: with the IDs of its networks, and with the team's constraints.
@@ -82,7 +84,9 @@ pub fn validate(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiE
         }
     }
     super::ingress::check(view, team, &spec.labels, &spec.ports, "EndpointSpec.Ports")?;
-    let mut sample = container::validate(team, &sample_body(&text, &spec)?, Source::Task)?;
+    let uploads = files::services::mounts(view.cluster, Some(&team.name), &text);
+    let sample = files::services::without_mounts(sample_body(&text, &spec)?, &uploads)?;
+    let mut sample = container::validate(team, &sample, Source::Task)?;
     check_references(view, team, &mut sample, Source::Task)?;
     stored_spec::with_constraints(&text, &team.constraints)
 }

@@ -3,6 +3,7 @@
 pub mod edits;
 pub mod placement;
 pub mod seeding;
+pub mod services;
 pub mod sources;
 pub mod stored;
 #[cfg(test)]

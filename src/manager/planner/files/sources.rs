@@ -73,6 +73,14 @@ impl Survey {
         })
     }
 
+    /// Returns the warning about an upload of a path that not all nodes were asked for.
+    pub fn upload_warning(&self, path: &str) -> Option<String> {
+        let nodes = self.unreachable_nodes()?;
+        Some(format!(
+            "{path} is uploaded from the client; an unreachable node ({nodes}) may have its own copy"
+        ))
+    }
+
     fn unreachable_nodes(&self) -> Option<String> {
         let names: Vec<_> = self.unreachable.iter().map(String::as_str).collect();
         (!names.is_empty()).then(|| names.join(", "))
@@ -172,11 +180,7 @@ impl Facts<'_> {
 
     /// Returns true if the client has something to upload at a path.
     pub fn client_has(&self, path: &str) -> bool {
-        use SourceKind::{Directory, EmptyDirectory, EmptyFile, File};
-        matches!(
-            self.kind(path),
-            Some(Directory | EmptyDirectory | EmptyFile | File)
-        )
+        self.client.has(path)
     }
 
     /// Decides about a source that no reachable node has.
@@ -236,7 +240,7 @@ impl Facts<'_> {
                      wait for the node, remove it with `flotilla node rm`, or create the path on another node"
                 )));
             }
-            plan.warnings.push(format!("{source} is uploaded from the client; an unreachable node ({nodes}) may have its own copy"));
+            plan.warnings.extend(survey.upload_warning(source));
         }
         let beside = survey.pin(&self.anchor(source));
         let is_served = match self.kind(source) {

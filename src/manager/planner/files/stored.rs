@@ -210,7 +210,7 @@ pub enum Item {
     Copy(NodeId, String),
 }
 
-/// Returns the uploads and hidden volumes that none of the containers' mounts needs.
+/// Returns the uploads and hidden volumes that neither a service nor one of the containers' mounts needs.
 pub fn unused<'a>(
     view: &View<'_>,
     mounts: impl Iterator<Item = (NodeId, &'a FileMount)>,
@@ -232,6 +232,9 @@ pub fn unused<'a>(
         for node in &upload.nodes {
             items.remove(&Item::Copy(*node, Storage::Config.volume(upload.id)));
         }
+    }
+    for id in super::services::uploads_in_use(view.cluster) {
+        items.remove(&Item::Upload(id));
     }
     for (node, mount) in mounts {
         items.remove(&Item::Copy(node, mount.volume.clone()));

@@ -67,9 +67,11 @@ async fn validate_spec(
     let text = std::str::from_utf8(&body)
         .map_err(|_| ApiError::bad_parameter("invalid JSON: it is not UTF-8"))?;
     proxy.fleet.until_listed().await;
+    // An upload needs no grant.
+    let (text, _) = crate::files::with_uploads(proxy, exchange, text.to_owned()).await?;
     let text = proxy
         .manager
-        .view(|view| service::validate(view, team, text))?;
+        .view(|view| service::validate(view, team, &text))?;
     let image = ServiceSpec::parse(&text)?.task.container.image;
     let is_allowed = proxy.manager.view(|view| {
         may_use(view, team, &image)

@@ -6,7 +6,12 @@ pub(crate) mod routes;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::files::{HEADER, Report};
+use flotilla_planner::access::roles::Permission;
 use http::HeaderMap;
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::from_manager;
 
 /// Returns a request's report, or `None` if the client's files cannot be read.
 pub(crate) fn report(headers: &HeaderMap) -> Result<Option<Report>, ApiError> {
@@ -16,4 +21,25 @@ pub(crate) fn report(headers: &HeaderMap) -> Result<Option<Report>, ApiError> {
     report
         .transpose()
         .map_err(|error| ApiError::bad_parameter(format!("invalid header {HEADER}: {error}")))
+}
+
+/// Returns the service spec of a request with the uploads for its binds, and the warnings about them.
+pub(crate) async fn with_uploads(
+    proxy: &Proxy,
+    exchange: &mut Exchange,
+    spec: String,
+) -> Result<(String, Vec<String>), ApiError> {
+    let caller = &exchange.peer.caller;
+    if !Permission::Deploy.is_held_by(caller.role, caller.team.is_some()) {
+        return Ok((spec, Vec::new()));
+    }
+    let (mut specs, report) = ([spec], report(exchange.headers())?);
+    let resolved =
+        proxy
+            .manager
+            .containers
+            .resolve_service_binds(&mut specs, report.as_ref(), caller);
+    let warnings = resolved.await.map_err(from_manager)?;
+    let [spec] = specs;
+    Ok((spec, warnings))
 }

@@ -42,6 +42,18 @@ impl Bind {
         entries.filter_map(Self::read).collect()
     }
 
+    /// Returns the valid binds of a service's spec.
+    pub fn of_service(spec: View<'_>) -> Vec<Self> {
+        let mounts = ["TaskTemplate", "ContainerSpec", "Mounts"]
+            .into_iter()
+            .try_fold(spec, |object, field| object.get_folded(field));
+        mounts
+            .iter()
+            .flat_map(View::elements)
+            .filter_map(Self::read)
+            .collect()
+    }
+
     /// Reads an entry of `Binds` or `Mounts`.
     pub fn read(entry: View<'_>) -> Option<Self> {
         let bind = match entry.str() {

@@ -21,10 +21,13 @@ pub const MAX_ROUNDS: usize = 6;
 /// The argument with which a manager starts its own program for a [`LocalRead`].
 pub const READER_COMMAND: &str = "read-client-files";
 
-/// Returns true for the requests that take a report: creates, and the lists by which Compose finds outdated containers.
+/// Returns true for the requests that take a report: creates, service updates, and the lists by which Compose finds outdated
+/// containers.
 pub fn concerns_files(operation: Operation, query: &str) -> bool {
-    operation == Operation::ContainerCreate
-        || (operation == Operation::ContainerList && query.contains(labels::COMPOSE_PROJECT))
+    matches!(
+        operation,
+        Operation::ContainerCreate | Operation::ServiceCreate | Operation::ServiceUpdate
+    ) || (operation == Operation::ContainerList && query.contains(labels::COMPOSE_PROJECT))
 }
 
 /// What is known about the client's files.
@@ -194,6 +197,15 @@ pub struct LocalRead {
     pub challenge: Challenge,
     /// The report so far.
     pub report: Report,
+}
+
+impl Description {
+    /// Returns true if the client has something to upload at a path.
+    pub fn has(&self, path: &str) -> bool {
+        use SourceKind::{Directory, EmptyDirectory, EmptyFile, File};
+        let kind = self.sources.get(path).map(|source| &source.kind);
+        matches!(kind, Some(Directory | EmptyDirectory | EmptyFile | File))
+    }
 }
 
 impl Challenge {

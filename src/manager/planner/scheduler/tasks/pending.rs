@@ -14,6 +14,7 @@ use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::task_files;
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::files::{FileMount, without_client_binds};
 use flotilla_model::{
     Caller, NodeId, RequestId, RescheduleInfo, Service, ServiceId, Slot, Strategy, Task, TaskId,
     Team,
@@ -23,6 +24,7 @@ use flotilla_state::{Cluster, Reservation};
 use super::volumes::with_own_volumes;
 use crate::access::check_references;
 use crate::access::container::{Source, validate};
+use crate::files;
 use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{backend_ports, ports, sockets};
 use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
@@ -46,6 +48,8 @@ pub struct Waiting {
     pub team: Option<Arc<Team>>,
     /// True if the task must wait rather than use the N+1 headroom.
     pub(crate) preserves_headroom: bool,
+    /// The binds that get files from a client.
+    uploads: Vec<FileMount>,
 }
 
 impl Scheduler {
@@ -157,6 +161,7 @@ impl Waiting {
             task: Arc::clone(task),
             spec: spec(text)?,
             text: text.to_owned(),
+            uploads: files::services::mounts(cluster, service.team.as_ref(), text),
         })
     }
 
@@ -197,13 +202,20 @@ impl Waiting {
     fn body(&self, node: NodeFacts<'_>) -> Result<Vec<u8>, Unplaceable> {
         let body = self.with_context(node, create_body);
         let body = body.map_err(|rejected| Unplaceable::Conflict(rejected.0))?;
-        let body = match &self.team {
-            Some(team) => validate(team, &body, Source::Task)
-                .map_err(conflict)?
-                .to_string()
-                .into(),
+        let mut body = match &self.team {
+            Some(team) => {
+                let body =
+                    files::services::without_mounts(body, &self.uploads).map_err(conflict)?;
+                validate(team, &body, Source::Task)
+                    .map_err(conflict)?
+                    .to_string()
+                    .into()
+            }
             None => body,
         };
+        if !self.uploads.is_empty() {
+            body = without_client_binds(&body, &self.uploads).map_err(conflict)?;
+        }
         let own = match self.task.slot {
             Slot::OnNode(_) => with_own_volumes(&body),
             Slot::Replica(_) => None,
@@ -301,6 +313,7 @@ impl Waiting {
         reserved.team.clone_from(&self.service.team);
         reserved.if_lost = RescheduleInfo {
             socket: role_of(&parsed, self.service.team.is_some()),
+            has_files: !self.uploads.is_empty(),
             ..RescheduleInfo::default()
         };
         Ok((reserved, body))

@@ -27,12 +27,13 @@ pub(crate) const REGISTRY_AUTH: &str = "x-registry-auth";
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let spec = spec_in(proxy, &mut exchange).await?;
     let spec = with_network_ids(proxy, &spec)?;
+    let (spec, of_binds) = crate::files::with_uploads(proxy, &mut exchange, spec).await?;
     let (spec, not_pinned) = pinned(proxy, spec, &mut exchange).await?;
     let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
     let services = &proxy.manager.services;
     let created = services.create_service(spec, auth, request, &exchange.peer.caller);
     let id = created.await.map_err(from_manager)?;
-    let warnings = warnings(proxy, id, not_pinned.into_iter().collect()).await;
+    let warnings = warnings(proxy, id, not_pinned.into_iter().chain(of_binds).collect()).await;
     let body = serde_json::json!({"ID": id, "Warnings": warnings});
     Ok(reply::json(StatusCode::CREATED, body.to_string()))
 }
@@ -46,8 +47,9 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let update = match query.text("rollback") {
         "" | "none" => {
             let (spec, repaired) = changed_spec_in(proxy, &mut exchange, id).await?;
+            let (spec, of_binds) = crate::files::with_uploads(proxy, &mut exchange, spec).await?;
             let (text, warning) = pinned(proxy, spec, &mut exchange).await?;
-            of_spec.extend(repaired.into_iter().chain(warning));
+            of_spec.extend(repaired.into_iter().chain(warning).chain(of_binds));
             ServiceUpdate::Spec {
                 text,
                 registry_auth: registry_auth(&exchange),
