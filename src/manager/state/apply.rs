@@ -190,6 +190,11 @@ impl Cluster {
                 request,
                 anonymous_volumes,
             } => moves::started(self, request, anonymous_volumes),
+            Command::ReplaceCreateSpec { request, from, to } => {
+                let outcome = moves::replace_create_spec(self, request, from, to);
+                placements::release_if_unused(self, request, Some(to));
+                outcome
+            }
             Command::StepDeploy { request, step } => deploys::step(self, request, step),
             Command::NoticeRollback { service } => Ok(deploys::notice_rollback(self, &service)),
             Command::Restart { request, run, step } => restarts::restart(self, request, run, step),

@@ -624,6 +624,15 @@ pub enum Command {
         /// The step.
         step: DeployStep,
     },
+    /// Gives a container another create spec, unless it has got one meanwhile.
+    ReplaceCreateSpec {
+        /// The placement.
+        request: RequestId,
+        /// The create spec that the new one is based on.
+        from: BlobId,
+        /// The new one.
+        to: BlobId,
+    },
     /// Records that Compose has listed a project since a deploy was rolled back.
     NoticeRollback {
         /// The service of that deploy.

@@ -19,6 +19,7 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::ReplaceCreateSpec { .. } => REVISIONS,
             Self::SetPolicy(policy) if policy.warns_of_local_edits => REVISIONS,
             Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
             Self::StepDeploy { .. } | Self::NoticeRollback { .. } => DEPLOYS,

@@ -333,3 +333,18 @@ fn reserve_replacement(
     cluster.put(placement);
     Ok(())
 }
+
+pub(super) fn replace_create_spec(
+    cluster: &mut Cluster,
+    request: RequestId,
+    from: BlobId,
+    to: BlobId,
+) -> Result<Change, Refusal> {
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    if ![Some(from), Some(to)].contains(&placement.create_spec_id) {
+        return Err(Refusal::OutOfSequence);
+    }
+    placement.create_spec_id = Some(to);
+    cluster.put(placement);
+    Ok(Change::Placement(request))
+}

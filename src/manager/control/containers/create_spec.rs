@@ -38,6 +38,17 @@ pub struct CreateSpec {
     pub body: Bytes,
     /// The ID of the container's image. Its tag may since have moved.
     pub image: Option<String>,
+    /// The files that Compose copied into the container before its first start.
+    pub copies: Vec<CopiedFiles>,
+}
+
+/// An archive that was extracted at a container's root.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedFiles {
+    /// The query of the request.
+    pub query: String,
+    /// The tar archive, as hexadecimal text.
+    pub archive: String,
 }
 
 /// The reason why an existing create spec cannot be read.
@@ -103,6 +114,8 @@ struct Written<'a> {
     body: &'a RawValue,
     #[serde(default)]
     image: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    copies: Vec<CopiedFiles>,
 }
 
 impl CreateSpec {
@@ -113,6 +126,7 @@ impl CreateSpec {
             query: input.query.clone(),
             body: Bytes::copy_from_slice(input.body),
             image: image.map(|image| image.id.clone()),
+            copies: Vec::new(),
         }
     }
 
@@ -134,6 +148,7 @@ impl CreateSpec {
                 query: Query::default(),
                 body: reversed.unwrap_or(body).into(),
                 image,
+                copies: Vec::new(),
             });
         };
         let body = update_body(&before.body, inspect)?;
@@ -149,6 +164,7 @@ impl CreateSpec {
             query: before.query,
             body: body.into(),
             image,
+            copies: before.copies,
         })
     }
 
@@ -169,6 +185,7 @@ impl CreateSpec {
             query: self.query.encode(),
             body: serde_json::from_str(body).ok()?,
             image: self.image.clone(),
+            copies: self.copies.clone(),
         };
         let written = serde_json::to_vec(&written).ok()?;
         (written.len() <= MAX_BYTES).then_some(written)
@@ -182,6 +199,7 @@ impl CreateSpec {
             query: Query::parse(&written.query).map_err(DecodeError::Query)?,
             body: Bytes::copy_from_slice(written.body.get().as_bytes()),
             image: written.image,
+            copies: written.copies,
         })
     }
 }
@@ -193,6 +211,10 @@ mod tests {
     #[test]
     fn create_spec_round_trips() {
         let spec = CreateSpec {
+            copies: vec![CopiedFiles {
+                query: "path=/".to_owned(),
+                archive: "00".to_owned(),
+            }],
             version: ApiVersion::new(1, 44),
             query: Query::parse("platform=linux%2Famd64").expect("a query"),
             body: Bytes::from_static(br#"{"Image":"x", "Unheard":[1,2]}"#),

@@ -2,6 +2,7 @@
 
 pub(crate) mod bind_paths;
 mod binds;
+mod copied_files;
 pub(crate) mod create;
 mod create_attempts;
 pub(crate) mod create_spec;

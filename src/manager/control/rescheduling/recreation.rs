@@ -147,6 +147,11 @@ impl Rescheduler {
                 self.retry_with_new_id(term, placement, &pinned).await?;
                 return Err(JobError::Pending("the replacement has the wrong image"));
             }
+            if let Some(host) = self.core.fleet.host(&placement.node) {
+                self.containers
+                    .repeat_copies(&host, container, spec)
+                    .await?;
+            }
         }
         self.containers
             .bind(term, placement.request, container, &self.core.as_caller())

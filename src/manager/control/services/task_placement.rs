@@ -208,6 +208,7 @@ impl Services {
             query: Query::default(),
             body: with_managers_socket(body, node, &waiting.spec.task.placement).into(),
             image: image.map(|image| image.id.clone()),
+            copies: Vec::new(),
         };
         let blob = self.containers.encrypt_spec(&spec, request);
         reserved.create_spec_id = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));

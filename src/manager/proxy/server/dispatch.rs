@@ -228,6 +228,9 @@ impl Proxy {
                 let broken = || Err(ApiError::internal("internal error: see the manager's log"));
                 run_to_completion(handling).await.unwrap_or_else(broken)
             }
+            Coordination::Container if containers::copied_files::applies(self, &exchange) => {
+                Box::pin(leader::change(self, exchange)).await
+            }
             Coordination::Container => leader::look_up_container(self, exchange).await,
             Coordination::State | Coordination::Local => leader::look_up(self, exchange).await,
         }

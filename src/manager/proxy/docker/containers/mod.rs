@@ -1,5 +1,6 @@
 //! `/containers/…` and `/commit`.
 
+pub(crate) mod copied_files;
 mod create;
 pub(crate) mod deploys;
 mod engine_errors;
@@ -66,6 +67,9 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             let (host, container) = proxy.container(exchange.name())?;
             let stays = containers.check_volumes_not_moving(&container);
             stays.map_err(reply::from_manager)?;
+            if copied_files::applies(proxy, &exchange) {
+                return Box::pin(copied_files::extract(proxy, &host, exchange, &container)).await;
+            }
             forward_to(&host, exchange, &container).await
         }
         _ => forward_to_owner(proxy, exchange).await,
