@@ -116,6 +116,8 @@ pub const DRAIN: &str = "com.flotilla.drain";
 pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
 /// The uploads that a service's read-only binds get, as a JSON object by source. The cluster sets it.
 pub const UPLOADS: &str = "com.flotilla.uploads";
+/// A command that runs once from a service's new spec, before any of its tasks does.
+pub const PRE_DEPLOY: &str = "com.flotilla.pre-deploy";
 /// A service's autoscaling range. Also the prefix of the autoscaling options.
 pub const SCALE: &str = "com.flotilla.scale";
 /// On a volume: `shared` or `per-node`.
@@ -249,7 +251,7 @@ const CONTAINER_LABELS: [&str; 21] = [
     DRAIN,
 ];
 /// The labels that users may set on services, in addition to generic resources.
-const SERVICE_LABELS: [&str; 14] = [
+const SERVICE_LABELS: [&str; 15] = [
     HTTP,
     ROUTE,
     TLS,
@@ -261,6 +263,7 @@ const SERVICE_LABELS: [&str; 14] = [
     SCHEDULE,
     DRAIN,
     DEPENDS_ON,
+    PRE_DEPLOY,
     SCALE,
     EXCLUSIVE,
     SOCKET,

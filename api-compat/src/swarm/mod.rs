@@ -16,6 +16,7 @@ pub mod filter;
 pub mod ingress_spec;
 pub mod names;
 pub mod normalize;
+pub mod pre_deploy;
 pub mod requests;
 pub mod responses;
 pub mod schedule;

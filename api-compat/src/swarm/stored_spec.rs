@@ -9,6 +9,7 @@ use crate::json::view::View;
 use crate::protocol::error::ApiError;
 use crate::protocol::version::ApiVersion;
 
+use super::file_spec::Kind;
 use super::service_spec::{Mode, ServiceSpec};
 
 /// Fills in the name, labels and mode of a new spec, which clients expect to be present.
@@ -173,6 +174,38 @@ fn network_lists(root: View<'_>) -> Vec<View<'_>> {
     let mut networks = objects_at(root, &["TaskTemplate", "Networks"]);
     networks.extend(objects_at(root, &["Networks"]));
     networks
+}
+
+/// Points the references to secrets and configs at the IDs that their names have. Drops those for which `id` has none.
+pub fn with_file_ids(
+    text: &str,
+    mut id: impl FnMut(Kind, &str) -> Option<String>,
+) -> Result<String, ApiError> {
+    edited(text, |edit| {
+        for (kind, field) in [(Kind::Secret, "Secret"), (Kind::Config, "Config")] {
+            let containers = objects_at(edit.root(), &["TaskTemplate", "ContainerSpec"]);
+            let lists = containers
+                .iter()
+                .filter_map(|container| container.get_folded(&format!("{field}s")));
+            for list in lists.filter(View::is_array) {
+                edit.elements(list, |reference| {
+                    let Some(name) = reference
+                        .get_folded(&format!("{field}Name"))
+                        .and_then(|name| name.str())
+                    else {
+                        return Change::Keep;
+                    };
+                    let Some(id) = id(kind, &name) else {
+                        return Change::Drop;
+                    };
+                    let pointed = edited(reference.as_json(), |edit| {
+                        put(edit, edit.root(), &format!("{field}ID"), &quote(&id))
+                    });
+                    pointed.map_or(Change::Keep, Change::Replace)
+                });
+            }
+        }
+    })
 }
 
 /// Returns the value of one of the service's own labels.

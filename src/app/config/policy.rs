@@ -28,6 +28,7 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("update-order", |from| &from.update_order),
     ("deploy-keys", |from| &from.deploy_keys),
     ("local-edits", |from| &from.local_edits),
+    ("keep-revisions", |from| &from.keep_revisions),
     ("node-timeout", |from| &from.node_timeout),
     ("overlay-pool", |from| &from.overlay_pool),
     ("default-network-driver", |from| {

@@ -308,6 +308,13 @@ pub struct Settings {
     #[serde(deserialize_with = "text")]
     pub local_edits: Option<String>,
 
+    /// Number of revisions to keep of each Compose project and stack, up to 100 [default: 10]
+    ///
+    /// Their images are not pruned. A cluster that was created before version 0.4 starts with 0.
+    #[arg(long, value_name = "COUNT")]
+    #[serde(deserialize_with = "text")]
+    pub keep_revisions: Option<String>,
+
     /// Rebalance containers according to the placement strategy: `off` or `auto` [default: off]
     ///
     /// `auto` moves a few containers at a time, like `flotilla rebalance`. With `off`, `docker info` warns when
@@ -474,6 +481,7 @@ impl Settings {
             update_order: one("update-order"),
             deploy_keys: one("deploy-keys"),
             local_edits: one("local-edits"),
+            keep_revisions: one("keep-revisions"),
             rebalance: one("rebalance"),
             cluster_name: one("cluster-name"),
             log: one("log"),

@@ -151,6 +151,7 @@ fn every_flag_is_a_variable_and_a_key() {
             "unlisted-users" => "refuse",
             "update-order" => "start-first",
             "deploy-keys" => "apply",
+            "keep-revisions" => "3",
             "local-edits" => "warn",
             "key-rotation" => "1h",
             "overlay-pool" => "10.64.0.0/12",

@@ -17,6 +17,7 @@ pub mod monitoring_settings;
 pub mod parse;
 pub mod policy_settings;
 pub mod resources;
+pub mod revision;
 mod subnet_layout;
 
 mod backoff;

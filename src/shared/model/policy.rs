@@ -71,6 +71,9 @@ pub struct Policy {
     /// Whether `up` names the local edits to a directory that containers have written to.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub warns_of_local_edits: bool,
+    /// The number of revisions that are kept of each project and stack. `None` for no history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_revisions: Option<u8>,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
@@ -106,6 +109,7 @@ impl Default for Policy {
             updates_start_first: false,
             applies_deploy_keys: false,
             warns_of_local_edits: false,
+            keep_revisions: None,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
         }
@@ -241,6 +245,7 @@ impl Policy {
             missing_bind: MissingBind::Auto,
             applies_deploy_keys: true,
             warns_of_local_edits: true,
+            keep_revisions: Some(10),
             node_ingress: has_ingress.then(Vec::new),
             monitoring: MonitoringSettings::of_new_cluster(),
             ..Self::default()

@@ -26,7 +26,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 37] = [
+pub const KEYS: [&str; 38] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -43,6 +43,7 @@ pub const KEYS: [&str; 37] = [
     "update-order",
     "deploy-keys",
     "local-edits",
+    "keep-revisions",
     "node-timeout",
     "overlay-pool",
     "default-network-driver",
@@ -99,6 +100,9 @@ pub enum SettingError {
     /// The limit for uploaded files is out of range.
     #[error("`{0}` must be a number of files from 1 to 1000000")]
     FileCount(String),
+    /// The number of revisions is out of range.
+    #[error("`{0}` must be a number of revisions from 0 to 100")]
+    Revisions(String),
     /// The list of constraints for ingress nodes is empty or too long.
     #[error("{NODE_INGRESS_USAGE}, of at most {NODE_INGRESS_MAX_BYTES} bytes")]
     IngressLength,
@@ -169,6 +173,7 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "local-edits" => {
             policy.warns_of_local_edits = keyword(text, &[("warn", true), ("ignore", false)])?;
         }
+        "keep-revisions" => policy.keep_revisions = revisions(text)?,
         "node-timeout" => policy.node_timeout = node_timeout(text)?,
         "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
@@ -227,6 +232,7 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         "deploy-keys" => "ignore".to_owned(),
         "local-edits" if policy.warns_of_local_edits => "warn".to_owned(),
         "local-edits" => "ignore".to_owned(),
+        "keep-revisions" => policy.keep_revisions.unwrap_or(0).to_string(),
         "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
         "overlay-pool" => policy.overlay_pool.to_string(),
         "default-network-driver" => match policy.default_network_driver {
@@ -395,6 +401,14 @@ fn files(text: &str) -> Result<u64, SettingError> {
     count.ok_or_else(|| SettingError::FileCount(text.to_owned()))
 }
 
+fn revisions(text: &str) -> Result<Option<u8>, SettingError> {
+    match text.parse() {
+        Ok(0) => Ok(None),
+        Ok(count @ 1..=100) => Ok(Some(count)),
+        _ => Err(SettingError::Revisions(text.to_owned())),
+    }
+}
+
 fn slots(text: &str) -> Result<u32, SettingError> {
     let count = text.parse().ok().filter(|count| *count > 0);
     count.ok_or_else(|| SettingError::Slots(text.to_owned()))
@@ -432,6 +446,7 @@ mod tests {
             ("keep-replaced", "0"),
             ("update-order", "Start_First"),
             ("deploy-keys", "Apply"),
+            ("keep-revisions", "3"),
             ("local-edits", "Warn"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),

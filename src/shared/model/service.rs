@@ -12,11 +12,13 @@ use api_compat::json::view::View;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::ingress_spec::{IngressSpec, Tls};
 use api_compat::swarm::service_spec::ServiceSpec;
+use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_protocol::ingress::Responses;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::revision::ProjectKey;
 use crate::{
     FileId, NetworkId, NodeId, Owner, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot,
     TaskId, TeamName,
@@ -112,6 +114,16 @@ impl Service {
         let is_paused = self.update.as_ref()?.state == UpdateState::Paused;
         let previous = self.previous.as_ref();
         previous.filter(|previous| is_paused && previous.version != self.spec.version)
+    }
+
+    /// Returns the stack that it belongs to.
+    pub fn stack(&self) -> Option<ProjectKey> {
+        let name = stored_spec::label(&self.spec.text, labels::STACK)?;
+        Some(ProjectKey {
+            name,
+            is_stack: true,
+            team: self.team.clone(),
+        })
     }
 
     /// Returns true if the task was created from the current spec, and in the latest run of a job.

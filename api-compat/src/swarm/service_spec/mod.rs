@@ -225,6 +225,11 @@ impl ServiceSpec {
                 .ne(container_body::container_affecting_labels(new))
     }
 
+    /// Returns true for a job without a schedule, such as a migration. It runs with each update.
+    pub fn runs_once(&self) -> bool {
+        self.mode.is_job() && !self.labels.contains_key(labels::SCHEDULE)
+    }
+
     /// Rejects an update that changes the name or mode, which are immutable.
     pub fn check_change(&self, new: &Self) -> Result<(), ApiError> {
         if self.mode.name() != new.mode.name() {
@@ -269,7 +274,10 @@ impl ServiceSpec {
         let mut all = self.labels.iter().chain(container_labels);
         all.try_for_each(|(label, value)| scoped_socket::check_label(label, value))?;
         depends_on::read(&self.name, &self.labels)?;
-        let mut service_only = ingress_spec::LABELS.into_iter().chain([labels::DEPENDS_ON]);
+        super::pre_deploy::command(self)?;
+        let mut service_only = ingress_spec::LABELS
+            .into_iter()
+            .chain([labels::DEPENDS_ON, labels::PRE_DEPLOY]);
         if let Some(label) = service_only.find(|label| container_labels.contains_key(*label)) {
             return Err(ApiError::bad_parameter(format!(
                 "the label {label} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"

@@ -21,6 +21,7 @@ mod nodes;
 mod openapi;
 mod owners;
 mod plans;
+mod projects;
 mod protection;
 mod rebalancing;
 mod role;
@@ -53,6 +54,10 @@ pub use nodes::{
 };
 pub use owners::{Assignment, OWNERS, OwnerRequest, WithTeam};
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
+pub use projects::{
+    PROJECTS, PlannedChange, ProjectRevision, ReplacedContainer, RollbackRequest, RolloutPlan,
+    RolloutStatus, StackDeploy, StackService,
+};
 pub use protection::{
     BackedUpVolume, BackupRequest, OpenedRepository, PromoteOptions, PromoteRequest, Promotion,
     REPOSITORY, REPOSITORY_VOLUMES, Repository, RepositoryOptions, RepositoryRequest,

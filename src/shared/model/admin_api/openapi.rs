@@ -38,6 +38,7 @@ fn document() -> Value {
     volumes(&mut api);
     protection(&mut api);
     files(&mut api);
+    projects(&mut api);
     networks(&mut api);
     rotation(&mut api);
     access(&mut api);
@@ -351,6 +352,59 @@ fn protection(api: &mut Api) {
         "Stop using the repository",
     )
     .no_content("The cluster has forgotten it. Its data stays.");
+}
+
+fn projects(api: &mut Api) {
+    let path = |rest: &str| format!("{PROJECTS}/{{name}}/{rest}");
+    let name = "The name of a Compose project or a stack. If both exist, put `project/` or `stack/` before it.";
+    api.operation("get", &path("revisions"), "listRevisions", "List revisions")
+        .path("name", name)
+        .json::<Vec<ProjectRevision>>(200, "The revisions, oldest first.")
+        .error(409, "The cluster keeps no revisions.");
+    api.operation(
+        "get",
+        &path("logs"),
+        "listReplacedContainers",
+        "List the containers whose logs are kept",
+    )
+    .path("name", name)
+    .json::<Vec<ReplacedContainer>>(200, "The containers, oldest first.");
+    api.operation(
+        "get",
+        &path("logs/{container}"),
+        "getReplacedLog",
+        "Read the log of a replaced container",
+    )
+    .path("name", name)
+    .path("container", "The container's full ID.")
+    .json::<Vec<String>>(200, "The lines, each after its timestamp.");
+    api.operation("post", &path("rollback"), "rollBack", "Restore a revision")
+        .path("name", name)
+        .body::<RollbackRequest>()
+        .json::<RolloutPlan>(200, "The changes that have begun.")
+        .error(
+            409,
+            "A deploy is in progress, or something that the revision needs is gone.",
+        );
+    api.operation(
+        "post",
+        &path("deploy"),
+        "deployStack",
+        "Deploy a stack as a whole",
+    )
+    .path("name", "The stack's name.")
+    .body::<StackDeploy>()
+    .json::<RolloutPlan>(200, "The changes that have begun.")
+    .error(409, "A deploy is in progress, or a name or port is taken.");
+    api.operation(
+        "get",
+        &path("rollouts/{rollout}"),
+        "inspectRollout",
+        "Follow a deploy or rollback",
+    )
+    .path("name", name)
+    .path("rollout", "The ID in its plan.")
+    .json::<RolloutStatus>(200, "Its state. The last four outcomes are kept.");
 }
 
 fn files(api: &mut Api) {
