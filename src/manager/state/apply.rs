@@ -3,6 +3,7 @@
 use crate::command::Command;
 use crate::envelope::Envelope;
 use crate::networks::{self, NewNetwork};
+use crate::projects::{history, pre_deploy, rollouts};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
@@ -195,6 +196,11 @@ impl Cluster {
                 placements::release_if_unused(self, request, Some(to));
                 outcome
             }
+            Command::StepHistory { step } => history::step(self, step),
+            Command::StepRollout { project, id, step } => rollouts::step(self, &project, id, step),
+            Command::StepPreDeploy { service, run, step } => {
+                pre_deploy::step(self, service, run, step)
+            }
             Command::StepDeploy { request, step } => deploys::step(self, request, step),
             Command::NoticeRollback { service } => Ok(deploys::notice_rollback(self, &service)),
             Command::Restart { request, run, step } => restarts::restart(self, request, run, step),
@@ -338,7 +344,7 @@ impl Cluster {
                 service,
                 version,
                 change,
-            } => services::update_service(self, service, version, change),
+            } => services::deploy(self, service, version, change),
             Command::ScaleService {
                 service,
                 version,

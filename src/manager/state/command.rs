@@ -6,6 +6,7 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::deploy::{ComposeService, NewSuccessor};
 use flotilla_model::files::Origin;
 use flotilla_model::generic::Counts;
+use flotilla_model::revision::ProjectKey;
 use flotilla_model::{
     AdoptedIngress, Availability, BlobId, ClientAccess, ClientName, ClusterId, ContainerId,
     ContainerIngress, Digest, EngineFacts, FileId, ManagerId, NetworkId, NodeId, NodeName,
@@ -17,6 +18,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::monitoring::MonitoringStep;
+use crate::projects::{HistoryStep, PreDeployStep, RolloutStep};
 use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::volume_holds::Whereabouts;
@@ -632,6 +634,29 @@ pub enum Command {
         from: BlobId,
         /// The new one.
         to: BlobId,
+    },
+    /// Changes the history of a project or stack.
+    StepHistory {
+        /// The change.
+        step: HistoryStep,
+    },
+    /// Begins or ends a change of all services of a project or stack.
+    StepRollout {
+        /// The project or stack.
+        project: ProjectKey,
+        /// The rollout.
+        id: RequestId,
+        /// The step.
+        step: RolloutStep,
+    },
+    /// Begins or ends the pre-deploy command of a service.
+    StepPreDeploy {
+        /// The service.
+        service: ServiceId,
+        /// See [`PreDeploy::due`](crate::projects::PreDeploy::due).
+        run: u64,
+        /// The step.
+        step: PreDeployStep,
     },
     /// Records that Compose has listed a project since a deploy was rolled back.
     NoticeRollback {

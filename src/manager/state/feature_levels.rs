@@ -19,8 +19,15 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
-            Self::ReplaceCreateSpec { .. } => REVISIONS,
-            Self::SetPolicy(policy) if policy.warns_of_local_edits => REVISIONS,
+            Self::ReplaceCreateSpec { .. }
+            | Self::StepHistory { .. }
+            | Self::StepRollout { .. }
+            | Self::StepPreDeploy { .. } => REVISIONS,
+            Self::SetPolicy(policy)
+                if policy.warns_of_local_edits || policy.keep_revisions.is_some() =>
+            {
+                REVISIONS
+            }
             Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
             Self::StepDeploy { .. } | Self::NoticeRollback { .. } => DEPLOYS,
             Self::Restart {

@@ -177,7 +177,14 @@ pub(super) fn remove_file(cluster: &mut Cluster, id: FileId) -> Result<Change, R
         });
     }
     for id in rotation::file_generations(cluster, known.kind, &known.name) {
-        take_file(cluster, id);
+        match cluster
+            .file(id)
+            .filter(|file| crate::projects::keeps_file(cluster, file))
+            .cloned()
+        {
+            Some(kept) => rotation::retire_file(cluster, &kept),
+            None => take_file(cluster, id),
+        }
     }
     Ok(Change::File(id))
 }

@@ -39,6 +39,7 @@ mod owned;
 mod placements;
 mod port_owners;
 mod ports;
+pub mod projects;
 mod promotion;
 pub mod protection;
 mod refusal;
@@ -161,6 +162,8 @@ pub struct Cluster {
     replaced: OrdMap<(NodeId, RequestId), Replaced>,
     /// The last deploys that were rolled back, oldest first.
     failed_deploys: Arc<Vec<FailedDeploy>>,
+    /// Revisions, rollouts and pre-deploy commands.
+    projects: Arc<projects::Projects>,
     /// Volumes that engines may have created for creates that were abandoned.
     watched_volumes: OrdMap<(NodeId, String), VolumeWatch>,
     /// Engines that an operator removed, by endpoint. The configuration alone does not add them again.

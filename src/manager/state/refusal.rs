@@ -568,6 +568,12 @@ pub enum Refusal {
         /// That service.
         service: ServiceId,
     },
+    /// A project or stack has a rollout already.
+    #[error("{project} is being deployed or rolled back: try again when that has ended")]
+    RolloutInProgress {
+        /// Its kind and name.
+        project: String,
+    },
     /// A step of a deploy was decided on an earlier state.
     #[error("the deploy of container {name} has changed or ended meanwhile: try again")]
     DeployChanged {

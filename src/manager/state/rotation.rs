@@ -12,7 +12,7 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::{FileId, Service, ServiceFile, ServiceId, VersionedSpec};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DesiredService, NewFile, ServiceChange, files, services};
+use crate::{Cluster, DesiredService, NewFile, ServiceChange, files, projects, services};
 
 impl Cluster {
     /// Returns the services that use any generation of a secret or config.
@@ -66,7 +66,35 @@ pub(super) fn rotate_file(
     Ok(Change::File(swap.new))
 }
 
-fn retire_file(cluster: &mut Cluster, file: &ServiceFile) {
+/// Completes the rotation of a retired object for the services that still have it. A job gets the data with its next run.
+pub(super) fn update_other_users(cluster: &mut Cluster, retired: FileId) {
+    let Some(current) = cluster
+        .file(retired)
+        .and_then(|file| cluster.file_named(file.kind, &file.name))
+    else {
+        return;
+    };
+    let swap = Swap {
+        old: BTreeSet::from([retired]),
+        new: current.id,
+    };
+    for service in Vec::from_iter(
+        cluster
+            .services()
+            .filter(|service| swap.changes(&service.spec))
+            .cloned(),
+    ) {
+        let is_job = service.spec.read().is_ok_and(|spec| spec.mode.is_job());
+        if is_job
+            || services::update_service(cluster, service.id, service.version, swap.update(&service))
+                .is_err()
+        {
+            swap_in_place(cluster, service.id, &swap);
+        }
+    }
+}
+
+pub(super) fn retire_file(cluster: &mut Cluster, file: &ServiceFile) {
     cluster.index.remove_file(file);
     files::put_file(
         cluster,
@@ -103,7 +131,7 @@ pub(super) fn forget_retired_files(cluster: &mut Cluster) {
     };
     let retired = cluster
         .files()
-        .filter(|one| one.is_retired)
+        .filter(|one| one.is_retired && !projects::keeps_file(cluster, one))
         .map(|one| one.id);
     let unused: Vec<_> = retired.filter(|id| !is_needed(id)).collect();
     unused

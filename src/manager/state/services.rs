@@ -14,6 +14,7 @@ use flotilla_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::projects::pre_deploy;
 use crate::refusal::{Change, Refusal};
 use crate::task_ports::TaskPort;
 use crate::{Cluster, SAFE_MOVES, SAFE_UPDATES, files, removals, rotation, tasks};
@@ -303,7 +304,29 @@ pub(super) fn add_service(
             team,
         },
     );
+    pre_deploy::require(cluster, id);
     Ok(Change::Service(id))
+}
+
+/// Like [`update_service`], for a change that may need the service's pre-deploy command. A rotation never does.
+pub(super) fn deploy(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    version: u64,
+    change: ServiceChange,
+) -> Result<Change, Refusal> {
+    let is_needed =
+        matches!(change, ServiceChange::Tasks(_)) || pre_deploy::has_failed(cluster, id);
+    let is_rollback = matches!(change, ServiceChange::Rollback { .. });
+    let spec_version = |cluster: &Cluster| cluster.service(id).map(|service| service.spec.version);
+    let before = spec_version(cluster);
+    let changed = update_service(cluster, id, version, change)?;
+    if is_rollback && spec_version(cluster) != before {
+        pre_deploy::cancel(cluster, id);
+    } else if is_needed {
+        pre_deploy::require(cluster, id);
+    }
+    Ok(changed)
 }
 
 pub(super) fn update_service(
@@ -376,7 +399,9 @@ fn keeps_previous(cluster: &Cluster, service: &Service, change: &ServiceChange) 
         ServiceChange::Unchanged(_) => service.previous.is_some(),
         ServiceChange::Settings(_) | ServiceChange::Tasks(_) => {
             cluster.feature_level() >= SAFE_UPDATES
-                && (service.fallback().is_some() || has_failed_trial(cluster, service))
+                && (service.fallback().is_some()
+                    || has_failed_trial(cluster, service)
+                    || cluster.awaits_pre_deploy(service.id))
         }
         ServiceChange::JobRun(_)
         | ServiceChange::NextJobRun(_)
@@ -465,6 +490,7 @@ pub(super) fn remove_service(cluster: &mut Cluster, id: ServiceId) -> Change {
             removals::record(&mut cluster.removed_services, id, cluster.now);
         }
         cluster.index.remove_service(&service);
+        pre_deploy::cancel(cluster, id);
         keep_old_spec(cluster, &service);
         let tasks: Vec<_> = cluster.tasks_of(id).cloned().collect();
         for task in tasks {

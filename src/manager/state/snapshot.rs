@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::envelope::FEATURE_LEVEL;
 use crate::index::Index;
 use crate::monitoring::StoredMonitoring;
+use crate::projects::StoredProjects;
 use crate::services::{self, ServiceRecords};
 use crate::teams::TeamRecord;
 use crate::tombstones::Tombstones;
@@ -65,6 +66,8 @@ struct SnapshotRef<'a> {
     replaced: Vec<&'a Replaced>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     failed_deploys: &'a [FailedDeploy],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    projects: Option<StoredProjects>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     watched_volumes: Vec<(&'a (NodeId, String), &'a VolumeWatch)>,
     retired: BTreeMap<&'a str, &'a Retired>,
@@ -128,6 +131,8 @@ struct Snapshot {
     #[serde(default)]
     failed_deploys: Vec<FailedDeploy>,
     #[serde(default)]
+    projects: StoredProjects,
+    #[serde(default)]
     watched_volumes: Vec<((NodeId, String), VolumeWatch)>,
     retired: BTreeMap<String, Retired>,
     tombstones: Vec<Tombstone>,
@@ -173,7 +178,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the blobs that the cluster needs: create specs, uploads, and the data of secrets and configs. They are
+    /// Returns the blobs that the cluster needs: create specs, uploads, histories, and the data of secrets and configs. They are
     /// stored beside the log.
     pub fn blobs(&self) -> impl Iterator<Item = BlobId> {
         let create_specs = self.placements.values().flat_map(|it| it.create_specs());
@@ -184,6 +189,7 @@ impl Cluster {
         create_specs
             .chain(self.files().map(|file| file.data))
             .chain(chunks)
+            .chain(self.projects.blobs())
     }
 
     /// Restores the cluster from a snapshot. Refuses a snapshot of a newer binary.
@@ -250,6 +256,7 @@ impl Cluster {
                 .map(|one| ((one.node, one.request), one))
                 .collect(),
             failed_deploys: Arc::new(read.failed_deploys),
+            projects: Arc::new(read.projects.into()),
             watched_volumes: read.watched_volumes.into_iter().collect(),
             retired: read.retired.into_iter().collect(),
             tombstones: Tombstones::restored(read.tombstones),
@@ -329,6 +336,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         pairings_since_recovery: cluster.pairings_since_recovery.iter().collect(),
         replaced: cluster.replaced.values().collect(),
         failed_deploys: &cluster.failed_deploys,
+        projects: cluster.projects.stored(),
         watched_volumes: cluster.watched_volumes.iter().collect(),
         retired: cluster
             .retired

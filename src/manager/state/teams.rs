@@ -151,6 +151,7 @@ fn remove(cluster: &mut Cluster, team: &TeamName) -> Result<(), Refusal> {
     let members = members.map(|it| it.serial).collect();
     certificates::revoke_certificates(cluster, members);
     crate::users::remove_members(cluster, team);
+    crate::projects::history::forget_team(cluster, team);
     cluster.teams.remove(team);
     Ok(())
 }

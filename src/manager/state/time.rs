@@ -110,6 +110,7 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
     for failure in Arc::make_mut(&mut cluster.failed_deploys) {
         shift(&mut failure.at);
     }
+    cluster.projects_mut().shift_times(shift);
     cluster.tombstones.postpone(by);
     edit_all(&mut cluster.volume_moves, |it| {
         shift(&mut Arc::make_mut(it).since)

@@ -1,0 +1,151 @@
+//! What the cluster stores about Compose projects and stacks as a whole. See `docs/architecture/revisions.md`.
+
+pub(crate) mod history;
+pub(crate) mod pre_deploy;
+pub(crate) mod rollouts;
+
+use std::sync::Arc;
+
+use api_compat::extensions::labels;
+use flotilla_model::revision::{KeptLog, ProjectHistory, ProjectKey};
+use flotilla_model::{BlobId, Service, ServiceFile, ServiceId};
+use imbl::{OrdMap, Vector};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{Change, Cluster, DesiredService, Refusal, services};
+
+pub use history::HistoryStep;
+pub use pre_deploy::{PreDeploy, PreDeployStep};
+pub use rollouts::{Awaited, Draft, Rollout, RolloutStep, StackChange};
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Projects {
+    histories: OrdMap<ProjectKey, Arc<ProjectHistory>>,
+    /// Oldest first.
+    logs: Vector<Arc<KeptLog>>,
+    rollouts: OrdMap<ProjectKey, Rollout>,
+    pre_deploys: OrdMap<ServiceId, PreDeploy>,
+}
+
+/// The part of a snapshot about projects.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct StoredProjects {
+    histories: Vec<(ProjectKey, ProjectHistory)>,
+    logs: Vec<KeptLog>,
+    rollouts: Vec<(ProjectKey, Rollout)>,
+    pre_deploys: Vec<(ServiceId, PreDeploy)>,
+}
+
+/// A service that a step creates.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewService {
+    /// The ID.
+    pub id: ServiceId,
+    /// The name.
+    pub name: String,
+    /// The desired state.
+    pub wanted: DesiredService,
+}
+
+impl Cluster {
+    /// Returns the services of a stack, without its pre-deploy jobs. The client puts the stack's name before theirs.
+    pub fn services_in<'a>(
+        &'a self,
+        stack: &'a ProjectKey,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        let named = self.services_by_name_prefix(format!("{}_", stack.name));
+        named.filter(move |service| {
+            service.stack().as_ref() == Some(stack) && !self.is_pre_deploy_job(service.id)
+        })
+    }
+
+    pub(crate) fn projects_mut(&mut self) -> &mut Projects {
+        Arc::make_mut(&mut self.projects)
+    }
+}
+
+/// Returns true if a rollout may restore a secret or config, or a revision of the stack that has created it.
+pub(crate) fn keeps_file(cluster: &Cluster, file: &ServiceFile) -> bool {
+    let is_in_revision = |name: &String| {
+        let stack = ProjectKey {
+            name: name.clone(),
+            is_stack: true,
+            team: file.team.clone(),
+        };
+        cluster
+            .revisions(&stack)
+            .iter()
+            .any(|revision| revision.files.contains(&file.id))
+            && cluster.is_deployed(&stack)
+    };
+    file.labels.get(labels::STACK).is_some_and(is_in_revision)
+        || cluster
+            .rollouts()
+            .any(|(_, rollout)| rollout.keeps_file(file.id))
+}
+
+impl NewService {
+    fn add(
+        self,
+        cluster: &mut Cluster,
+        team: Option<flotilla_model::TeamName>,
+    ) -> Result<Change, Refusal> {
+        services::add_service(cluster, self.id, self.name, team, self.wanted)
+    }
+}
+
+impl Projects {
+    fn history_mut(&mut self, project: &ProjectKey) -> &mut ProjectHistory {
+        Arc::make_mut(self.histories.entry(project.clone()).or_default())
+    }
+
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = BlobId> {
+        let revisions = self
+            .histories
+            .values()
+            .flat_map(|history| &history.revisions);
+        revisions
+            .map(|revision| revision.specs)
+            .chain(self.logs.iter().map(|log| log.text))
+    }
+
+    /// Follows a change of the cluster's time with the times from which deadlines are counted.
+    pub(crate) fn shift_times(&mut self, shift: impl Fn(&mut Timestamp)) {
+        for (project, mut rollout) in self.rollouts.clone() {
+            shift(&mut rollout.since);
+            self.rollouts.insert(project, rollout);
+        }
+        self.logs
+            .iter_mut()
+            .for_each(|log| shift(&mut Arc::make_mut(log).at));
+    }
+
+    pub(crate) fn stored(&self) -> Option<StoredProjects> {
+        (*self != Self::default()).then(|| StoredProjects {
+            histories: self
+                .histories
+                .iter()
+                .map(|(project, history)| (project.clone(), ProjectHistory::clone(history)))
+                .collect(),
+            logs: self.logs.iter().map(|log| KeptLog::clone(log)).collect(),
+            rollouts: self.rollouts.clone().into_iter().collect(),
+            pre_deploys: self.pre_deploys.clone().into_iter().collect(),
+        })
+    }
+}
+
+impl From<StoredProjects> for Projects {
+    fn from(stored: StoredProjects) -> Self {
+        Self {
+            histories: stored
+                .histories
+                .into_iter()
+                .map(|(project, history)| (project, Arc::new(history)))
+                .collect(),
+            logs: stored.logs.into_iter().map(Arc::new).collect(),
+            rollouts: stored.rollouts.into_iter().collect(),
+            pre_deploys: stored.pre_deploys.into_iter().collect(),
+        }
+    }
+}

@@ -1,0 +1,434 @@
+//! A *rollout* changes all services of a stack or project: it is a `flotilla stack deploy` or a `flotilla rollback`.
+//!
+//! **Invariant**: one command changes all specs, secrets and configs of a stack, and one command restores them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, VersionedSpec};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{NewService, pre_deploy};
+use crate::{Change, Cluster, NewFile, Refusal, ServiceChange, files, rotation, services};
+
+/// The number of outcomes that a project keeps for the clients that wait for them.
+const MAX_OUTCOMES: usize = 4;
+
+/// A rollout in progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// The ID.
+    pub id: RequestId,
+    /// The client that has begun it.
+    pub caller: Caller,
+    /// The revision that it restores.
+    pub restores: Option<u64>,
+    /// How long it may go without progress.
+    pub timeout_seconds: u32,
+    /// When it began, was reverted, or finished a pre-deploy command.
+    pub since: Timestamp,
+    /// The reason why it is being reverted.
+    pub failure: Option<String>,
+    /// The services that it waits for.
+    pub awaited: BTreeMap<ServiceId, Awaited>,
+    /// The services that a success removes.
+    obsolete: BTreeSet<ServiceId>,
+    /// The services that a failure creates again.
+    removed: Vec<NewService>,
+    /// The secrets and configs that it has replaced.
+    former_files: BTreeSet<FileId>,
+}
+
+/// A service in a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Awaited {
+    /// Its name.
+    pub name: String,
+    /// The version of the spec that the rollout has given it.
+    pub version: u64,
+    /// The spec that a failure restores. `None` for a new service.
+    pub before: Option<VersionedSpec>,
+}
+
+/// A step of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RolloutStep {
+    /// Begins it with all these changes, or with none if one is refused.
+    Begin(Box<Rollout>, Vec<StackChange>),
+    /// Undoes the changes, for this reason.
+    Revert(String),
+    /// Ends it, with the reason if it has failed.
+    Finish(Option<String>),
+}
+
+/// One of the changes with which the rollout of a stack begins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StackChange {
+    /// Gives a secret or config new data.
+    Rotate(NewFile),
+    /// Gives it former data again.
+    Reinstate(FileId),
+    /// Creates a service.
+    Add(NewService),
+    /// Updates a service.
+    Update(ServiceId, ServiceChange),
+    /// Removes a service once the rollout has succeeded.
+    RemoveLater(ServiceId),
+    /// Removes a service now. A failure creates the other one in its place.
+    Remove(ServiceId, NewService),
+}
+
+/// A rollout that is being planned. Each change is decided on the state after the earlier ones.
+#[derive(Debug)]
+pub struct Draft {
+    /// The state after the changes.
+    pub cluster: Cluster,
+    /// The changes.
+    pub changes: Vec<StackChange>,
+    project: ProjectKey,
+}
+
+impl Cluster {
+    /// Returns the rollouts in progress.
+    pub fn rollouts(&self) -> impl Iterator<Item = (&ProjectKey, &Rollout)> {
+        self.projects.rollouts.iter()
+    }
+
+    /// Returns that of a project.
+    pub fn rollout(&self, project: &ProjectKey) -> Option<&Rollout> {
+        self.projects.rollouts.get(project)
+    }
+
+    /// Returns the one that waits for a service.
+    pub fn rollout_of(&self, service: ServiceId) -> Option<(&ProjectKey, &Rollout)> {
+        self.rollouts()
+            .find(|(_, rollout)| rollout.awaited.contains_key(&service))
+    }
+}
+
+impl Rollout {
+    /// Describes a rollout that has not begun.
+    pub fn new(id: RequestId, caller: Caller, restores: Option<u64>, timeout_seconds: u32) -> Self {
+        Self {
+            id,
+            caller,
+            restores,
+            timeout_seconds,
+            since: Timestamp::UNIX_EPOCH,
+            failure: None,
+            awaited: BTreeMap::new(),
+            obsolete: BTreeSet::new(),
+            removed: Vec::new(),
+            former_files: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the specs that a failure restores, each with its secrets and configs.
+    pub fn former_specs(&self) -> impl Iterator<Item = (&str, &BTreeSet<FileId>)> {
+        let updated = self
+            .awaited
+            .values()
+            .flat_map(|awaited| &awaited.before)
+            .map(|spec| (&*spec.text, &spec.files));
+        updated.chain(
+            self.removed
+                .iter()
+                .map(|service| (&*service.wanted.spec, &service.wanted.files)),
+        )
+    }
+
+    pub(super) fn keeps_file(&self, id: FileId) -> bool {
+        self.former_files.contains(&id) || self.former_specs().any(|(_, files)| files.contains(&id))
+    }
+}
+
+impl Draft {
+    /// Begins a rollout in a copy of the state.
+    pub fn new(cluster: &Cluster, project: &ProjectKey, rollout: Rollout) -> Result<Self, Refusal> {
+        if cluster.rollout(project).is_some() {
+            return Err(Refusal::RolloutInProgress {
+                project: project.to_string(),
+            });
+        }
+        let (since, mut cluster) = (cluster.now, cluster.clone());
+        cluster
+            .projects_mut()
+            .rollouts
+            .insert(project.clone(), Rollout { since, ..rollout });
+        Ok(Self {
+            cluster,
+            changes: Vec::new(),
+            project: project.clone(),
+        })
+    }
+
+    /// Applies a change. After an error, the draft must be discarded.
+    pub fn push(&mut self, change: StackChange) -> Result<(), Refusal> {
+        self.changes.push(change.clone());
+        let (cluster, project) = (&mut self.cluster, &self.project);
+        match change {
+            StackChange::Rotate(new) => {
+                let former = cluster
+                    .file_named(new.kind, &new.name)
+                    .cloned()
+                    .ok_or(Refusal::OutOfSequence)?;
+                edit(cluster, project, |rollout| {
+                    rollout.former_files.insert(former.id)
+                });
+                rotation::retire_file(cluster, &former);
+                files::add_new_file(cluster, new, former.team.clone())?;
+            }
+            StackChange::Reinstate(id) => {
+                let former = reinstate(cluster, id)?;
+                edit(cluster, project, |rollout| {
+                    rollout.former_files.extend(former)
+                });
+            }
+            StackChange::Add(new) => {
+                let id = new.id;
+                new.add(cluster, project.team.clone())?;
+                await_service(cluster, project, id, None);
+            }
+            StackChange::Update(id, change) => {
+                let service = services::expect_service(cluster, id)?;
+                let is_unchanged = matches!(change, ServiceChange::Unchanged(_));
+                // A spec that has failed or never run is nothing to return to.
+                let proven = service.fallback().or(service
+                    .previous
+                    .as_ref()
+                    .filter(|_| cluster.awaits_pre_deploy(id)));
+                let before = proven.unwrap_or(&service.spec).clone();
+                services::deploy(cluster, id, service.version, change)?;
+                if !is_unchanged
+                    || services::expect_service(cluster, id)?.update.is_some()
+                    || cluster.awaits_pre_deploy(id)
+                {
+                    await_service(cluster, project, id, Some(before));
+                }
+            }
+            StackChange::RemoveLater(id) => {
+                edit(cluster, project, |rollout| rollout.obsolete.insert(id))
+            }
+            StackChange::Remove(id, again) => {
+                edit(cluster, project, |rollout| rollout.removed.push(again));
+                services::remove_service(cluster, id);
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn step(
+    cluster: &mut Cluster,
+    project: &ProjectKey,
+    id: RequestId,
+    step: RolloutStep,
+) -> Result<Change, Refusal> {
+    let current = cluster
+        .rollout(project)
+        .filter(|rollout| rollout.id == id)
+        .cloned();
+    match (step, current) {
+        (RolloutStep::Begin(rollout, changes), current) => {
+            let history = cluster.projects.histories.get(project);
+            let is_repeated = current.is_some()
+                || history
+                    .is_some_and(|history| history.outcomes.iter().any(|(ended, _)| *ended == id));
+            let outcome = if is_repeated {
+                Ok(())
+            } else {
+                begin(cluster, project, *rollout, &changes)
+            };
+            for change in changes {
+                if let StackChange::Rotate(new) = change
+                    && cluster.file(new.id).is_none()
+                {
+                    cluster.released.push(new.data);
+                }
+            }
+            outcome?;
+        }
+        (RolloutStep::Revert(reason), Some(rollout)) if rollout.failure.is_none() => {
+            revert(cluster, project, rollout, reason)
+        }
+        (RolloutStep::Finish(failure), Some(rollout)) => finish(
+            cluster,
+            project,
+            &rollout,
+            failure.or(rollout.failure.clone()),
+        ),
+        (RolloutStep::Revert(_) | RolloutStep::Finish(_), _) => {}
+    }
+    Ok(Change::Deploy)
+}
+
+/// Records progress in the rollout that waits for a service. Returns false if there is none.
+pub(super) fn restart_timeout(cluster: &mut Cluster, service: ServiceId) -> bool {
+    let Some(project) = cluster
+        .rollout_of(service)
+        .map(|(project, _)| project.clone())
+    else {
+        return false;
+    };
+    let now = cluster.now;
+    edit(cluster, &project, |rollout| rollout.since = now);
+    true
+}
+
+fn begin(
+    cluster: &mut Cluster,
+    project: &ProjectKey,
+    rollout: Rollout,
+    changes: &[StackChange],
+) -> Result<(), Refusal> {
+    let mut draft = Draft::new(cluster, project, rollout)?;
+    changes
+        .iter()
+        .try_for_each(|change| draft.push(change.clone()))?;
+    *cluster = draft.cluster;
+    Ok(())
+}
+
+/// Restores all that can be restored, and adds the rest to the reason.
+fn revert(cluster: &mut Cluster, project: &ProjectKey, rollout: Rollout, mut reason: String) {
+    edit(cluster, project, |stored| {
+        stored.failure = Some(reason.clone())
+    });
+    let mut refusals = Vec::from_iter(
+        rollout
+            .former_files
+            .iter()
+            .filter_map(|id| reinstate(cluster, *id).err()),
+    );
+    let (added, updated): (Vec<_>, Vec<_>) = rollout
+        .awaited
+        .iter()
+        .partition(|(_, awaited)| awaited.before.is_none());
+    for (id, _) in added {
+        services::remove_service(cluster, *id);
+    }
+    // A service may need a port that another one has yet to give back.
+    let delayed = Vec::from_iter(
+        updated
+            .into_iter()
+            .filter(|(id, awaited)| restore(cluster, **id, awaited).is_err()),
+    );
+    refusals.extend(
+        delayed
+            .into_iter()
+            .filter_map(|(id, awaited)| restore(cluster, *id, awaited).err()),
+    );
+    for service in rollout.removed {
+        let id = service.id;
+        refusals.extend(service.add(cluster, project.team.clone()).err());
+        await_service(cluster, project, id, None);
+    }
+    for refusal in refusals {
+        reason = format!("{reason}\nNot everything was restored: {refusal}");
+    }
+    let now = cluster.now;
+    edit(cluster, project, |stored| {
+        (stored.since, stored.failure) = (now, Some(reason))
+    });
+}
+
+/// Gives a service its former spec with the former version, so that the tasks that still have it stay.
+fn restore(cluster: &mut Cluster, id: ServiceId, awaited: &Awaited) -> Result<(), Refusal> {
+    let (Some(service), Some(before)) = (cluster.service(id), &awaited.before) else {
+        return Ok(());
+    };
+    // It may have rolled back by itself, or got a user's update. A job would run again.
+    if service.spec.version != awaited.version
+        || service.spec == *before
+        || before.read().is_ok_and(|spec| spec.runs_once())
+    {
+        return Ok(());
+    }
+    let version = service.version;
+    services::edit_service(cluster, id, |service| {
+        service.previous = Some(before.clone())
+    });
+    let change = ServiceChange::Rollback {
+        why: "rolled back with its stack".to_owned(),
+        is_automatic: true,
+    };
+    services::deploy(cluster, id, version, change).map(drop)
+}
+
+fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failure: Option<String>) {
+    if failure.is_none() {
+        for id in &rollout.obsolete {
+            services::remove_service(cluster, *id);
+        }
+        for former in &rollout.former_files {
+            rotation::update_other_users(cluster, *former);
+        }
+    }
+    let projects = cluster.projects_mut();
+    projects.rollouts.remove(project);
+    let outcomes = &mut projects.history_mut(project).outcomes;
+    outcomes.push((rollout.id, failure));
+    outcomes.drain(..outcomes.len().saturating_sub(MAX_OUTCOMES));
+    rotation::forget_retired_files(cluster);
+}
+
+/// Gives a retired secret or config its name back, and returns the one that had it.
+fn reinstate(cluster: &mut Cluster, id: FileId) -> Result<Option<FileId>, Refusal> {
+    let file = ServiceFile::clone(cluster.file(id).ok_or(Refusal::NoSuchFile { file: id })?);
+    let holder = cluster
+        .file_named(file.kind, &file.name)
+        .filter(|holder| holder.id != id)
+        .cloned();
+    if let Some(holder) = &holder {
+        if holder.team != file.team {
+            return Err(Refusal::FileNameTaken {
+                kind: file.kind,
+                name: file.name,
+            });
+        }
+        rotation::retire_file(cluster, holder);
+    }
+    files::put_file(
+        cluster,
+        ServiceFile {
+            is_retired: false,
+            ..file
+        },
+    );
+    Ok(holder.map(|holder| holder.id))
+}
+
+fn await_service(
+    cluster: &mut Cluster,
+    project: &ProjectKey,
+    id: ServiceId,
+    before: Option<VersionedSpec>,
+) {
+    let Some(service) = cluster.service(id) else {
+        return;
+    };
+    let awaited = Awaited {
+        name: service.name.clone(),
+        version: service.spec.version,
+        before,
+    };
+    edit(cluster, project, |rollout| {
+        rollout.awaited.insert(id, awaited)
+    });
+    // A former spec has run its command already.
+    if cluster
+        .rollout(project)
+        .is_some_and(|rollout| rollout.restores.is_some() || rollout.failure.is_some())
+    {
+        pre_deploy::cancel(cluster, id);
+    }
+}
+
+fn edit<T>(cluster: &mut Cluster, project: &ProjectKey, change: impl FnOnce(&mut Rollout) -> T) {
+    if let Some(rollout) = cluster.projects_mut().rollouts.get_mut(project) {
+        change(rollout);
+    }
+}
