@@ -2,12 +2,12 @@
 //!
 //! **Invariant**: only the role `all` sees values that may contain a password.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api_compat::swarm::normalize;
 use askama::Template;
 use flotilla_model::Service;
-use serde_json::Value;
+use flotilla_planner::revisions::differences::{Settings, settings};
 
 use crate::{Cell, Role, Table};
 
@@ -25,9 +25,6 @@ const PUBLIC: [&str; 9] = [
     "TaskTemplate.RestartPolicy.",
     "UpdateConfig.",
 ];
-
-/// The values of a spec by their paths.
-type Settings = BTreeMap<String, String>;
 
 #[derive(Template)]
 #[template(source = "{{ self.0|safe }}", ext = "html")]
@@ -73,39 +70,6 @@ pub(super) fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
     changed
         .map(|path| [path.clone(), shown(path, &before), shown(path, &now)])
         .collect()
-}
-
-fn settings(spec: &str) -> Settings {
-    let mut settings = Settings::new();
-    flatten(
-        "",
-        &serde_json::from_str(spec).unwrap_or_default(),
-        &mut settings,
-    );
-    settings
-}
-
-fn flatten(path: &str, value: &Value, settings: &mut Settings) {
-    match value {
-        Value::Null => {}
-        Value::Object(members) => {
-            for (key, value) in members {
-                flatten(
-                    format!("{path}.{key}").trim_start_matches('.'),
-                    value,
-                    settings,
-                );
-            }
-        }
-        Value::Array(variables) if path == ENVIRONMENT => {
-            let variables = variables.iter().filter_map(Value::as_str);
-            let pairs = variables.map(|text| text.split_once('=').unwrap_or((text, "")));
-            settings
-                .extend(pairs.map(|(name, value)| (format!("{path}.{name}"), value.to_owned())));
-        }
-        Value::String(text) => drop(settings.insert(path.to_owned(), text.clone())),
-        other => drop(settings.insert(path.to_owned(), other.to_string())),
-    }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ pub mod overlay;
 pub mod protection;
 pub mod reconcile;
 pub mod requests;
+pub mod revisions;
 pub mod routes;
 pub mod routing;
 pub mod scheduler;

@@ -23,13 +23,14 @@ use crate::view::View;
 /// Tasks beyond the quota stay pending, and cost the managers memory.
 const MAX_TASKS: u64 = 1000;
 /// Flotilla's labels that a team may put on services, besides those for autoscaling.
-const LABELS: [&str; 13] = [
+const LABELS: [&str; 14] = [
     labels::BACKEND_PROTOCOL,
     labels::DEPENDS_ON,
     labels::DRAIN,
     labels::EXCLUSIVE,
     labels::HOST_CONFIG,
     labels::HTTP,
+    labels::PRE_DEPLOY,
     labels::PROXY_PROTOCOL,
     labels::ROUTE,
     labels::SCHEDULE,

@@ -294,6 +294,6 @@ fn stopped_dependents(view: &View<'_>, service: &ComposeService) -> Vec<RequestI
 }
 
 /// Returns true if a container has exited after a client's signal, however long that took.
-fn was_stopped(container: &Container) -> bool {
+pub(crate) fn was_stopped(container: &Container) -> bool {
     !container.state.is_up() && container.signalled > container.since.started
 }

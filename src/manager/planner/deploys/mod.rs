@@ -16,6 +16,7 @@ pub mod keys;
 pub mod outcome;
 pub mod requests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::containers::compose;
@@ -23,9 +24,11 @@ use api_compat::extensions::labels;
 use flotilla_model::Placement;
 use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::Container;
+use flotilla_model::revision::ProjectKey;
 
 use crate::view::View;
 
+pub(crate) use admission::was_stopped;
 pub use admission::{Placed, StartFirst};
 pub use jobs::DeployJob;
 pub(crate) use jobs::{actions, rename, waits_for_successor};
@@ -67,6 +70,38 @@ fn running_replicas(view: &View<'_>, service: &ComposeService) -> Vec<Arc<Contai
             && label(labels::COMPOSE_SERVICE).as_ref() == Some(&service.name)
             && !compose::is_one_off(label)
             && !is_hook(container)
+    });
+    all
+}
+
+/// Returns the replicas of a project's services. Jobs, such as migrations, are left out.
+pub(crate) fn service_containers(view: &View<'_>, project: &ProjectKey) -> Vec<Arc<Container>> {
+    let any = ComposeService {
+        project: project.name.clone(),
+        name: String::new(),
+        team: project.team.clone(),
+    };
+    let mut all = project_containers(view, &any);
+    all.retain(|container| {
+        container.superseded.is_none()
+            && !is_hook(container)
+            && !compose::is_one_off(|name| container.label(name))
+    });
+    let lists: BTreeSet<_> = all
+        .iter()
+        .filter_map(|container| container.label(labels::COMPOSE_DEPENDS_ON))
+        .collect();
+    let dependencies = lists
+        .iter()
+        .flat_map(|list| list.split(','))
+        .filter_map(|dependency| dependency.split_once(':'));
+    let jobs: BTreeSet<_> = dependencies
+        .filter_map(|(service, condition)| condition.starts_with(COMPLETED).then_some(service))
+        .collect();
+    all.retain(|container| {
+        container
+            .label(labels::COMPOSE_SERVICE)
+            .is_some_and(|service| !jobs.contains(&*service))
     });
     all
 }

@@ -63,12 +63,15 @@ pub fn is_one_of(distribution: &[u8], digests: &[String]) -> bool {
     own.any(|(_, digest)| response["Descriptor"]["digest"] == digest)
 }
 
-/// Returns the image references in the current and previous specs of all services.
+/// Returns the image references in the current and previous specs of all services, and in kept revisions.
 pub fn spec_images(cluster: &Cluster) -> BTreeSet<String> {
     let specs = cluster
         .services()
         .flat_map(|it| [&it.spec].into_iter().chain(&it.previous));
-    let mut images = BTreeSet::new();
+    let mut images: BTreeSet<_> = cluster
+        .protected_revisions()
+        .flat_map(|revision| revision.images.clone())
+        .collect();
     for container in specs.filter_map(|spec| Some(spec.read().ok()?.task.container)) {
         let mounted = container.mounts.into_iter().filter(|it| it.kind == "image");
         // A node that got the image as a copy knows it only by its tag.

@@ -36,13 +36,25 @@ pub fn uploads_in(spec: &str) -> Uploads {
         .unwrap_or_default()
 }
 
-/// Returns the uploads that services need for their next tasks, also after a rollback.
+/// Returns the uploads that services need for their next tasks, and those that any rollback needs.
 pub fn uploads_in_use(cluster: &Cluster) -> BTreeSet<Digest> {
     let specs = cluster
         .services()
         .flat_map(|service| service.previous.iter().chain([&service.spec]));
-    specs
-        .flat_map(|spec| uploads_in(&spec.text).into_values())
+    let former = cluster
+        .rollouts()
+        .flat_map(|(_, rollout)| rollout.former_specs())
+        .map(|(text, _)| text);
+    let named = specs
+        .map(|spec| &*spec.text)
+        .chain(former)
+        .flat_map(|text| uploads_in(text).into_values());
+    named
+        .chain(
+            cluster
+                .protected_revisions()
+                .flat_map(|revision| revision.uploads.clone()),
+        )
         .collect()
 }
 

@@ -4,7 +4,7 @@
 //! the container may have to move here if its node dies.
 //!
 //! **Invariant**: an image that any container uses or mounts stays on its nodes, even if the container is stopped or
-//! its node is down. So does one that a service's spec names, or the spec of its rollback.
+//! its node is down. So does one that a service's spec names, the spec of its rollback, or a kept revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 

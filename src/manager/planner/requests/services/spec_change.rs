@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, SCHEDULE, SOCKET};
+use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, PRE_DEPLOY, SCHEDULE, SOCKET};
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::ingress_spec::IngressSpec;
@@ -16,7 +16,8 @@ use flotilla_model::{
     ServicePort, TeamName, VersionedSpec, with_replicas,
 };
 use flotilla_state::{
-    Cluster, DesiredService, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, ServiceChange,
+    Cluster, DesiredService, REVISIONS, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS,
+    ServiceChange,
 };
 
 use crate::requests::Error;
@@ -77,6 +78,11 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         if read.is_exclusive() && self.cluster.feature_level() < SAFE_MOVES {
             return Err(Error::Conflict(format!(
                 "an older manager does not support the label {EXCLUSIVE} on services: upgrade all managers first"
+            )));
+        }
+        if read.labels.contains_key(PRE_DEPLOY) && self.cluster.feature_level() < REVISIONS {
+            return Err(Error::Conflict(format!(
+                "an older manager does not support the label {PRE_DEPLOY}: upgrade all managers first"
             )));
         }
         // An older leader would give its tasks the engine's socket.

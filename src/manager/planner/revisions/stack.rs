@@ -1,0 +1,81 @@
+//! Reads the revision of a stack from its services.
+
+use std::sync::Arc;
+
+use api_compat::swarm::normalize;
+use flotilla_model::files::Hasher;
+use flotilla_model::revision::{ProjectKey, ServiceVersion};
+use flotilla_model::{Digest, Service, UpdateState, VersionedSpec, with_replicas};
+use flotilla_state::Cluster;
+
+use super::{SavedService, Settled, differences};
+use crate::files::services::uploads_in;
+use crate::view::View;
+
+/// Returns the services that a revision has. A rollback must not repeat a job, such as a migration.
+pub fn services(cluster: &Cluster, stack: &ProjectKey) -> Vec<Arc<Service>> {
+    let lasting = cluster
+        .services_in(stack)
+        .filter(|service| service.spec.read().is_ok_and(|spec| !spec.runs_once()));
+    lasting.cloned().collect()
+}
+
+/// Returns `None` while a service has a spec that has failed, or has yet to prove itself.
+pub fn settled(cluster: &Cluster, services: &[Arc<Service>]) -> Option<Settled> {
+    let mut source = Hasher::default();
+    for service in services {
+        let is_open = service.update.as_ref().is_some_and(|update| {
+            update.state == UpdateState::Paused
+                || (update.state == UpdateState::Updating && !update.is_proven)
+        });
+        if is_open || cluster.awaits_pre_deploy(service.id) {
+            return None;
+        }
+        source.field(service.spec.text.as_bytes());
+    }
+    Some(Settled {
+        source: source.finish(),
+        at: services.iter().map(|service| service.updated_at).max()?,
+    })
+}
+
+/// Describes a service.
+pub fn save(view: &View<'_>, service: &Service, registry_auth: Option<String>) -> SavedService {
+    let current = view
+        .cluster
+        .tasks_of(service.id)
+        .filter(|task| service.is_current(task));
+    let images =
+        current.filter_map(|task| Some((task.number, view.container_of_task(task)?.image()?.1)));
+    let image = service
+        .spec
+        .read()
+        .map(|spec| spec.task.container.image)
+        .unwrap_or_default();
+    SavedService {
+        version: ServiceVersion {
+            hash: hash(&service.spec),
+            containers: Vec::new(),
+            spec_version: Some(service.spec.version),
+        },
+        spec: service.spec.text.clone(),
+        image_id: images
+            .max()
+            .map(|(_, id)| id)
+            .or_else(|| Some(view.image(&image)?.id)),
+        image,
+        registry_auth,
+        uploads: uploads_in(&service.spec.text).into_values().collect(),
+        files: service.spec.files.clone(),
+        replicas: Vec::new(),
+    }
+}
+
+/// Hashes what users have configured, which excludes a number of replicas that autoscaling has chosen.
+pub fn hash(spec: &VersionedSpec) -> Digest {
+    let text = spec
+        .autoscaled()
+        .map_or_else(|| spec.text.clone(), |_| with_replicas(&spec.text, 0));
+    let settings = differences::settings(&normalize::service_spec_with_defaults(&text));
+    Hasher::of(serde_json::json!(settings).to_string())
+}
