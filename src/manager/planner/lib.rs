@@ -18,6 +18,7 @@ pub mod protection;
 pub mod reconcile;
 pub mod requests;
 pub mod revisions;
+pub mod rollouts;
 pub mod routes;
 pub mod routing;
 pub mod scheduler;

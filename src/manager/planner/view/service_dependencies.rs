@@ -12,11 +12,15 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, Slot, Task};
 
 use super::{TaskObservation, View};
+use crate::rollouts::pre_deploy;
 use crate::view::services;
 
 impl View<'_> {
     /// Returns why the tasks of a service get no nodes yet, or `None` if it waits for no other service.
     pub fn unmet_dependency(&self, service: &Service, spec: &ServiceSpec) -> Option<String> {
+        if let Some(reason) = pre_deploy::wait_reason(self.cluster, service) {
+            return Some(reason);
+        }
         let dependencies = spec.dependencies();
         if dependencies.is_empty() || was_ever_placed(self, service) {
             return None;

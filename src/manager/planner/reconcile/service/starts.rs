@@ -14,7 +14,7 @@ use crate::view::TaskObservation;
 /// starts anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval for a service's dependencies.
-const DEPENDENCY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const DEPENDENCY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the tasks that are due.
 pub(super) fn start_due(context: &ServiceContext<'_>, next: &mut Plan) {

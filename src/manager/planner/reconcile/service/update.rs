@@ -152,6 +152,9 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
     if is_paused {
         return;
     }
+    if crate::rollouts::pre_deploy::wait_reason(context.view.cluster, context.service).is_some() {
+        return next.requeue_in(super::starts::DEPENDENCY_POLL_INTERVAL);
+    }
     let is_waiting = waiting > 0 || limit.is_held;
     if outdated.is_empty() && !is_waiting && next.steps.is_empty() && !context.is_partial {
         return complete(context, next);

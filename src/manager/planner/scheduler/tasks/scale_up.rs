@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Attempts, Caller, NodeId, RequestId, ServiceId, Slot, TaskId};
+use flotilla_model::{Attempts, Caller, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
 use flotilla_state::{Cluster, Command, Envelope, Refusal, TaskStep};
 
 use crate::scheduler::{Random, Scheduler, Unplaceable, Waiting};
@@ -88,11 +89,58 @@ impl ScaleUpSimulation {
         service: ServiceId,
         image: Option<&Image>,
     ) -> bool {
-        let Some((cluster, waiting)) = self.with_task(service) else {
-            return false;
-        };
-        let next = self.with_place(view, &cluster, &waiting, image);
-        next.map(|next| self.cluster = next).is_ok()
+        self.add_required(view, service, image).is_ok()
+    }
+
+    /// Adds a replica even if it takes the headroom, or returns why it fits nowhere.
+    pub fn add_required(
+        &mut self,
+        view: &View<'_>,
+        service: ServiceId,
+        image: Option<&Image>,
+    ) -> Result<(), ReplicaObstacle> {
+        let (cluster, waiting) = self
+            .with_task(service)
+            .ok_or(ReplicaObstacle::ServiceGone)?;
+        self.cluster = self.with_place(view, &cluster, &waiting, image)?;
+        Ok(())
+    }
+
+    /// Ends a service's tasks that an update or its removal is going to stop, and frees what they have reserved.
+    pub fn stop_outdated(&mut self, id: ServiceId) {
+        let before = Arc::clone(&self.cluster);
+        let service = before.service(id);
+        let is_kept = |task: &Task| service.is_some_and(|service| service.is_current(task));
+        let wanted = service.and_then(|service| match service.spec.read().ok()?.mode {
+            Mode::Replicated { replicas } => usize::try_from(replicas).ok(),
+            Mode::Global | Mode::GlobalJob | Mode::ReplicatedJob { .. } => None,
+        });
+        let (current, outdated): (Vec<_>, Vec<_>) = before
+            .tasks_of(id)
+            .filter(|task| !task.has_ended())
+            .partition(|task| is_kept(task));
+        for task in outdated
+            .into_iter()
+            .chain(current.into_iter().skip(wanted.unwrap_or(usize::MAX)))
+        {
+            let steps = vec![TaskStep::Want {
+                task: task.id,
+                desired: TaskState::Shutdown,
+            }];
+            let stop = Command::StepTasks {
+                service: id,
+                tasks_created: 0,
+                steps,
+            };
+            for command in [stop]
+                .into_iter()
+                .chain(task.request.map(|request| Command::Remove { request }))
+            {
+                if let Ok(next) = self.applied(&self.cluster, command) {
+                    self.cluster = next;
+                }
+            }
+        }
     }
 
     fn endangered(&mut self, view: &View<'_>, next: &Arc<Cluster>) -> Option<NodeId> {

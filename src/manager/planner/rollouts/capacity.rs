@@ -1,0 +1,83 @@
+//! Estimates whether the replicas of a stack will fit, by placing them in a copy of the state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::swarm::service_spec::Mode;
+use flotilla_model::{Caller, ServiceId};
+use flotilla_state::ServiceChange;
+use flotilla_state::projects::{Draft, StackChange};
+
+use crate::autoscaling::capacity::Observed;
+use crate::scheduler::{ReplicaObstacle, ScaleUpSimulation};
+use crate::view::{Image, View};
+
+/// Limits the time that an estimate takes.
+const MAX_REPLICAS: u64 = 1000;
+
+/// Returns why tasks would find no node, by the name of their service. Only replicated services are checked.
+pub fn obstacles(
+    nodes: &impl Observed,
+    draft: &Draft,
+    caller: &Caller,
+) -> BTreeMap<String, String> {
+    let mut simulation = ScaleUpSimulation::new(Arc::new(draft.cluster.clone()), caller.clone());
+    let mut wanted = Vec::new();
+    for id in draft.changes.iter().filter_map(changed_service) {
+        let service = draft.cluster.service(id);
+        match service.and_then(|service| Some((service, service.spec.read().ok()?.mode))) {
+            Some((service, Mode::Replicated { replicas })) => wanted.push((service, replicas)),
+            Some(_) => continue,
+            None => {}
+        }
+        simulation.stop_outdated(id);
+    }
+    let mut obstacles = BTreeMap::new();
+    for (service, replicas) in wanted {
+        // A missing image will be pulled.
+        let image = nodes
+            .image_of(service)
+            .unwrap_or_else(|| Arc::new(nodes.with_view(image_on_all_nodes)));
+        for placed in simulation.placed(service.id).len() as u64..replicas.min(MAX_REPLICAS) {
+            let why = match nodes
+                .with_view(|view| simulation.add_required(view, service.id, Some(&image)))
+            {
+                Ok(()) => continue,
+                Err(ReplicaObstacle::Unplaceable(why)) => why.to_string(),
+                Err(why) => why.to_string(),
+            };
+            obstacles.insert(
+                service.name.clone(),
+                format!(
+                    "{} of {replicas} tasks would not fit: {why}",
+                    replicas - placed
+                ),
+            );
+            break;
+        }
+    }
+    obstacles
+}
+
+fn changed_service(change: &StackChange) -> Option<ServiceId> {
+    match change {
+        StackChange::Update(_, ServiceChange::Unchanged(_))
+        | StackChange::Rotate(_)
+        | StackChange::Reinstate(_)
+        | StackChange::RemoveLater(_) => None,
+        StackChange::Add(new) => Some(new.id),
+        StackChange::Update(id, _) | StackChange::Remove(id, _) => Some(*id),
+    }
+}
+
+fn image_on_all_nodes(view: &View<'_>) -> Image {
+    let holders = view.inventory.nodes().map(|node| node.info.id).collect();
+    Image {
+        id: String::new(),
+        ids: Vec::new(),
+        tag: None,
+        holders,
+        created: 0,
+        size: 0,
+    }
+}

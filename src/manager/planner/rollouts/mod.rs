@@ -1,0 +1,70 @@
+//! Plans and follows the changes of a whole stack or project. See `docs/architecture/revisions.md`.
+//!
+//! | module | decides |
+//! | --- | --- |
+//! | [`stack`] | the changes with which a stack's rollout begins |
+//! | [`capacity`] | whether its tasks will fit |
+//! | [`pre_deploy`] | when a service's migration runs, and what waits for it |
+//! | [`progress`] | whether a stack's rollout has succeeded or failed |
+
+pub mod capacity;
+pub mod pre_deploy;
+pub mod progress;
+pub mod stack;
+
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{ContainerId, Task};
+
+use crate::files::stored;
+use crate::revisions::SavedService;
+use crate::view::View;
+
+/// Why a rollout or a pre-deploy command has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// The reason.
+    pub reason: String,
+    /// The container whose log explains it.
+    pub container: Option<ContainerId>,
+}
+
+impl Failure {
+    fn new(reason: String) -> Self {
+        Self {
+            reason,
+            container: None,
+        }
+    }
+
+    fn of_task(view: &View<'_>, what: &str, task: &Task) -> Self {
+        let error = view
+            .error_of(task)
+            .unwrap_or_else(|| format!("its task ended with the state {}", task.state.name()));
+        Self {
+            reason: format!("{what} failed: {error:.1000}"),
+            container: view.container_of_task(task).map(|container| container.id),
+        }
+    }
+}
+
+/// Fails if an upload of a saved service is gone.
+fn check_uploads(view: &View<'_>, name: &str, saved: &SavedService) -> Result<(), ApiError> {
+    if saved
+        .uploads
+        .iter()
+        .all(|id| stored::available(view, *id).is_some())
+    {
+        return Ok(());
+    }
+    Err(ApiError::conflict(format!(
+        "cannot restore {name}: no manager or reachable node has its uploaded files"
+    )))
+}
+
+fn missing_image(name: &str, saved: &SavedService) -> ApiError {
+    let id = saved.image_id.as_deref().unwrap_or_default();
+    ApiError::conflict(format!(
+        "cannot restore {name}: no reachable node has its image {id:.19} ({})",
+        saved.image
+    ))
+}

@@ -1,0 +1,105 @@
+//! Decides when a service's pre-deploy command runs, and what waits for it.
+//!
+//! **Invariant**: a service has one such job at a time, and one that has a node is never interrupted.
+
+use api_compat::extensions::labels::PRE_DEPLOY;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Service, ServiceId};
+use flotilla_state::Cluster;
+use flotilla_state::projects::PreDeploy;
+
+use super::Failure;
+use crate::view::View;
+
+/// The next step, with the number of its run.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Create the job.
+    Start(u64),
+    /// Record its outcome.
+    Finish(u64, Option<Failure>),
+}
+
+/// Returns the next step for a service's command.
+pub fn decide(view: &View<'_>, service: ServiceId, command: &PreDeploy) -> Option<Next> {
+    let Some((job, run)) = command.job else {
+        return command
+            .due
+            .filter(|_| command.failure.is_none())
+            .map(Next::Start);
+    };
+    let what = format!(
+        "the pre-deploy command of {}",
+        view.cluster
+            .service(service)
+            .map_or("a removed service", |found| &found.name)
+    );
+    if view.cluster.service(job).is_none() {
+        return Some(Next::Finish(
+            run,
+            Some(Failure::new(format!("{what} was removed"))),
+        ));
+    }
+    match view.cluster.tasks_of(job).find(|task| task.has_ended()) {
+        Some(task) => Some(Next::Finish(
+            run,
+            (task.state != TaskState::Complete).then(|| Failure::of_task(view, &what, task)),
+        )),
+        None => (command.due != Some(run) && !is_running(view.cluster, command))
+            .then_some(Next::Finish(run, None)),
+    }
+}
+
+/// Returns the name of a service's job, within the limit of 63 characters.
+pub fn job_name(service: &Service) -> String {
+    if service.name.len() <= 52 {
+        format!("{}-pre-deploy", service.name)
+    } else {
+        format!(
+            "{:.43}-{:.8}-pre-deploy",
+            service.name,
+            service.id.to_string()
+        )
+    }
+}
+
+/// Returns true if the command's job has got a node.
+pub fn is_running(cluster: &Cluster, command: &PreDeploy) -> bool {
+    command
+        .job
+        .is_some_and(|(job, _)| cluster.tasks_of(job).any(|task| task.node.is_some()))
+}
+
+/// Returns why no task may run a service's spec yet. In a rollout, all updates wait for all commands. New services do not, and
+/// nor do a command's dependencies, because it may need them.
+pub fn wait_reason(cluster: &Cluster, service: &Service) -> Option<String> {
+    let holds_update = |owner: &Service| {
+        let Some((_, rollout)) = cluster.rollout_of(owner.id) else {
+            return false;
+        };
+        let before = rollout
+            .awaited
+            .get(&service.id)
+            .and_then(|awaited| awaited.before.as_ref());
+        before.is_some_and(|before| before.version != service.spec.version)
+            && owner.spec.read().is_ok_and(|spec| {
+                spec.dependencies()
+                    .iter()
+                    .all(|needed| needed.service != service.name)
+            })
+    };
+    let mut due = cluster
+        .pre_deploys()
+        .filter(|(_, command)| command.due.is_some());
+    due.find_map(|(id, command)| {
+        let owner = cluster
+            .service(*id)
+            .filter(|owner| owner.id == service.id || holds_update(owner))?;
+        Some(command.failure.clone().unwrap_or_else(|| {
+            format!(
+                "waits for service {} to complete ({PRE_DEPLOY})",
+                job_name(owner)
+            )
+        }))
+    })
+}

@@ -1,0 +1,256 @@
+//! Decides whether the rollout of a stack has succeeded or failed.
+//!
+//! **Invariant**: it succeeds only if the tasks of all changed services are observed to run at the same time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api_compat::swarm::service_spec::{Mode, ServiceSpec};
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Service, ServiceId, Task};
+use flotilla_state::projects::{Awaited, Rollout};
+use jiff::{SignedDuration, Timestamp};
+
+use super::{Failure, pre_deploy};
+use crate::view::{TaskObservation, View, services};
+
+/// How long a new task must have run.
+const TRIAL_TIME: SignedDuration = SignedDuration::from_secs(5);
+
+/// The outcome of a rollout, or of its reversal.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// All services are ready.
+    Succeeded,
+    /// One has failed.
+    Failed(Failure),
+    /// These have made no progress for too long.
+    TimedOut(Vec<ServiceId>),
+}
+
+/// The state of one service.
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Ready,
+    Working(String),
+    /// Its tasks keep ending. They may only be waiting for another service.
+    Crashing(Failure),
+    Failed(Failure),
+}
+
+/// Returns the outcome, once there is one. `term_age` is how long this manager has been the leader.
+pub fn decide(view: &View<'_>, rollout: &Rollout, term_age: Duration) -> Option<Verdict> {
+    let (mut working, mut crashing) = (Vec::new(), None);
+    for (id, awaited) in &rollout.awaited {
+        match state(view, rollout, *id, awaited) {
+            State::Ready => {}
+            State::Working(_) => working.push(*id),
+            State::Crashing(failure) => crashing = Some(failure),
+            State::Failed(failure) => return Some(Verdict::Failed(failure)),
+        }
+    }
+    let timeout = Duration::from_secs(rollout.timeout_seconds.into());
+    let pause = Duration::try_from(view.now.duration_since(last_progress(view, rollout)))
+        .unwrap_or_default();
+    let is_overdue = pause.min(term_age) > timeout;
+    match crashing {
+        Some(failure) if is_overdue || (working.is_empty() && has_crashed_last(view, rollout)) => {
+            Some(Verdict::Failed(failure))
+        }
+        None if working.is_empty() => Some(Verdict::Succeeded),
+        _ => is_overdue.then_some(Verdict::TimedOut(working)),
+    }
+}
+
+/// Describes the state of each service.
+pub fn describe(view: &View<'_>, rollout: &Rollout) -> BTreeMap<String, String> {
+    let existing = rollout
+        .awaited
+        .iter()
+        .filter(|(id, _)| view.cluster.service(**id).is_some());
+    let text = |state| match state {
+        State::Ready => "ready".to_owned(),
+        State::Working(text) => text,
+        State::Crashing(_) => "its tasks keep ending".to_owned(),
+        State::Failed(_) => "failed".to_owned(),
+    };
+    existing
+        .map(|(id, awaited)| {
+            (
+                awaited.name.clone(),
+                text(state(view, rollout, *id, awaited)),
+            )
+        })
+        .collect()
+}
+
+fn state(view: &View<'_>, rollout: &Rollout, id: ServiceId, awaited: &Awaited) -> State {
+    let (name, is_reverted) = (&awaited.name, rollout.failure.is_some());
+    let found = view
+        .cluster
+        .service(id)
+        .and_then(|service| Some((service, service.spec.read().ok()?)));
+    let Some((service, spec)) = found else {
+        return if is_reverted {
+            State::Ready
+        } else {
+            State::Failed(Failure::new(format!("{name} was removed")))
+        };
+    };
+    if spec.mode.is_job() && (is_reverted || !spec.runs_once()) {
+        return State::Ready;
+    }
+    if let Some(reason) = view
+        .cluster
+        .pre_deploy(id)
+        .and_then(|command| command.failure.clone())
+    {
+        return State::Failed(Failure::new(reason));
+    }
+    let version = if is_reverted {
+        service.spec.version
+    } else {
+        awaited.version
+    };
+    let failure = |otherwise: &str| {
+        let ended = view
+            .cluster
+            .tasks_of(id)
+            .filter(|task| task.spec_version == version && has_ended_by_itself(task));
+        let last = ended.max_by_key(|task| task.number);
+        last.map_or_else(
+            || Failure::new(format!("{name} {otherwise}")),
+            |task| Failure::of_task(view, name, task),
+        )
+    };
+    if service.spec.version != version {
+        return State::Failed(failure("was changed or rolled back meanwhile"));
+    }
+    if service
+        .update
+        .as_ref()
+        .is_some_and(|update| update.state.is_paused())
+    {
+        return State::Failed(failure("has paused its update"));
+    }
+    if let Some(reason) = view.unmet_dependency(service, &spec) {
+        return State::Working(reason);
+    }
+    match readiness(view, rollout, service, &spec) {
+        State::Working(_) if view.why_failing(service).is_some() => {
+            State::Crashing(failure("keeps failing"))
+        }
+        other => other,
+    }
+}
+
+fn readiness(view: &View<'_>, rollout: &Rollout, service: &Service, spec: &ServiceSpec) -> State {
+    let current = view.cluster.tasks_of(service.id).filter(|task| {
+        service.is_current(task)
+            && task.desired != TaskState::Remove
+            && !services::is_global_on_down_node(view, task)
+    });
+    let mut tasks: Vec<_> = current.collect();
+    tasks.sort_by_key(|task| task.number);
+    let newest: BTreeMap<_, _> = tasks.into_iter().map(|task| (task.slot, task)).collect();
+    let has_lasted = |since: Timestamp| view.now.duration_since(since) >= TRIAL_TIME;
+    let is_ready = |task: &Task| match task.state {
+        // A task that is to be restarted has a successor by now.
+        TaskState::Complete => spec.mode.is_job() || has_lasted(task.state_since),
+        _ => {
+            !spec.mode.is_job()
+                && task.is_live()
+                && task.ran_at.is_some_and(has_lasted)
+                && services::observe(view, task) == TaskObservation::Running
+        }
+    };
+    let ready = newest.values().filter(|task| is_ready(task)).count() as u64;
+    let (wanted, is_known) = match spec.mode {
+        Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. } => {
+            (wanted, true)
+        }
+        Mode::Global | Mode::GlobalJob => {
+            let wanted = newest
+                .values()
+                .filter(|task| task.is_wanted() || is_ready(task));
+            (wanted.count() as u64, has_lasted(rollout.since))
+        }
+    };
+    let is_updating = service
+        .update
+        .as_ref()
+        .is_some_and(|update| update.state.is_in_progress());
+    if is_known && ready >= wanted && !is_updating {
+        return State::Ready;
+    }
+    State::Working(format!("{ready} of {wanted} tasks ready"))
+}
+
+fn has_ended_by_itself(task: &Task) -> bool {
+    matches!(
+        task.state,
+        TaskState::Failed | TaskState::Rejected | TaskState::Complete
+    )
+}
+
+/// Returns true if a task has failed although it began after all others were running, or gets no further attempt.
+fn has_crashed_last(view: &View<'_>, rollout: &Rollout) -> bool {
+    let all = rollout
+        .awaited
+        .keys()
+        .filter_map(|id| view.cluster.service(*id));
+    let (failing, others): (Vec<_>, Vec<_>) =
+        all.partition(|service| view.why_failing(service).is_some());
+    let last_start = others
+        .iter()
+        .flat_map(|service| view.cluster.tasks_of(service.id))
+        .filter_map(|task| task.ran_at)
+        .max();
+    failing.iter().any(|service| {
+        let tasks = || view.cluster.tasks_of(service.id);
+        !tasks().any(|task| task.is_live())
+            || tasks().any(|task| has_ended_by_itself(task) && Some(task.created_at) > last_start)
+    })
+}
+
+/// Returns the time from which the timeout counts. A migration that is running counts as progress, and so do an update's delays.
+fn last_progress(view: &View<'_>, rollout: &Rollout) -> Timestamp {
+    let of_service = |id: &ServiceId| {
+        let service = view.cluster.service(*id)?;
+        let spec = service.spec.read().ok()?;
+        let mut first_attempts = view
+            .cluster
+            .tasks_of(*id)
+            .filter(|task| service.is_current(task) && task.attempts.all == 0);
+        let is_migrating = view
+            .cluster
+            .pre_deploy(*id)
+            .is_some_and(|command| pre_deploy::is_running(view.cluster, command))
+            || (spec.runs_once() && first_attempts.any(|task| task.state == TaskState::Running));
+        if is_migrating && rollout.failure.is_none() {
+            return Some(view.now);
+        }
+        let config = if rollout.failure.is_some() {
+            &spec.rollback
+        } else {
+            &spec.update
+        };
+        let started = first_attempts
+            .filter_map(|task| task.ran_at)
+            .max()
+            .filter(|at| *at >= rollout.since);
+        let completed = view
+            .cluster
+            .tasks_of(*id)
+            .filter(|task| spec.runs_once() && task.state == TaskState::Complete);
+        started
+            .max(completed.map(|task| task.state_since).max())?
+            .saturating_add(config.delay.saturating_add(config.monitor))
+            .ok()
+    };
+    rollout
+        .awaited
+        .keys()
+        .filter_map(of_service)
+        .fold(rollout.since, Timestamp::max)
+}

@@ -1,0 +1,332 @@
+//! Plans the changes with which the rollout of a stack begins.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::stored_spec;
+use flotilla_model::admin_api::PlannedChange;
+use flotilla_model::files::Hasher;
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{Protocol, RequestId, Sealed, Service, ServiceId};
+use flotilla_state::projects::{Draft, NewService, Rollout, StackChange};
+use flotilla_state::{Cluster, ServiceChange};
+
+use super::{check_uploads, missing_image};
+use crate::access::withdrawn;
+use crate::requests::Error;
+use crate::requests::services::spec_change::{ServiceUpdate, Specs, read};
+use crate::revisions::{SavedService, SavedSpecs, differences, stack};
+use crate::view::{OriginalImage, View, images};
+
+/// What a stack is to become.
+#[derive(Debug, Default)]
+pub struct Target {
+    /// The changes of its secrets and configs.
+    pub files: Vec<StackChange>,
+    /// The services to create or update.
+    pub services: Vec<TargetService>,
+    /// The services to remove.
+    pub obsolete: BTreeSet<ServiceId>,
+}
+
+/// A validated spec.
+#[derive(Debug)]
+pub struct TargetService {
+    /// The text.
+    pub spec: String,
+    /// The credentials for its image. `None` keeps the existing ones.
+    pub registry_auth: Option<String>,
+    /// In a dry run, the networks, secrets and configs that the text lacks because they do not exist yet.
+    pub pending: Vec<String>,
+}
+
+/// What a plan needs besides the state.
+pub struct Planner<'a> {
+    /// The stack.
+    pub stack: &'a ProjectKey,
+    /// See [`Specs::is_port_avoided`].
+    pub is_port_avoided: &'a dyn Fn(Protocol, u16) -> bool,
+    /// Encrypts the registry credentials of a service.
+    pub encrypt: &'a dyn Fn(ServiceId, &str) -> Sealed,
+    /// Decrypts them.
+    pub decrypt: &'a dyn Fn(&Service) -> Option<String>,
+}
+
+impl Target {
+    /// Returns the target that restores a revision. A secret that the stack has not created keeps its current data.
+    pub fn of_revision(
+        view: &View<'_>,
+        project: &ProjectKey,
+        specs: &SavedSpecs,
+    ) -> Result<Self, ApiError> {
+        let current = stack::services(view.cluster, project);
+        let files: BTreeSet<_> = specs.values().flat_map(|saved| &saved.files).collect();
+        let files = files.into_iter().filter_map(|id| view.cluster.file(*id));
+        let own = files.filter(|file| {
+            file.is_retired
+                && file.team == project.team
+                && file.labels.get(labels::STACK) == Some(&project.name)
+        });
+        let mut target = Self {
+            files: own.map(|file| StackChange::Reinstate(file.id)).collect(),
+            services: Vec::new(),
+            obsolete: current
+                .iter()
+                .filter(|service| !specs.contains_key(&service.name))
+                .map(|service| service.id)
+                .collect(),
+        };
+        for (name, saved) in specs {
+            let service = current.iter().find(|service| service.name == *name);
+            if service.is_none_or(|service| stack::hash(&service.spec) != saved.version.hash) {
+                check_uploads(view, name, saved)?;
+                // Newer credentials are more likely to be valid.
+                let has_auth = service.is_some_and(|service| service.spec.registry_auth.is_some());
+                let registry_auth = saved.registry_auth.clone().filter(|_| !has_auth);
+                target.services.push(TargetService {
+                    spec: with_former_image(view, name, saved)?,
+                    registry_auth,
+                    pending: Vec::new(),
+                });
+            }
+        }
+        Ok(target)
+    }
+}
+
+impl Planner<'_> {
+    /// Returns the changes, and their descriptions.
+    pub fn plan(
+        &self,
+        view: &View<'_>,
+        rollout: &Rollout,
+        target: &Target,
+    ) -> Result<(Draft, Vec<PlannedChange>), Error> {
+        let mut draft =
+            Draft::new(view.cluster, self.stack, rollout.clone()).map_err(Error::Refused)?;
+        let mut lines = Vec::new();
+        for change in &target.files {
+            lines.extend(describe_file(view.cluster, change));
+            draft.push(change.clone()).map_err(Error::Refused)?;
+        }
+        // A new service may be a renamed one, and need its ports or its volumes.
+        let adds_service = target.services.iter().any(|wanted| {
+            read(&wanted.spec).is_ok_and(|spec| view.cluster.service_named(&spec.name).is_none())
+        });
+        for service in view
+            .cluster
+            .services_in(self.stack)
+            .filter(|service| target.obsolete.contains(&service.id))
+        {
+            let change = if adds_service {
+                let again = self.new_service(
+                    &draft.cluster,
+                    rollout.id,
+                    &service.spec.text,
+                    (self.decrypt)(service).as_deref(),
+                )?;
+                StackChange::Remove(service.id, again)
+            } else {
+                StackChange::RemoveLater(service.id)
+            };
+            draft.push(change).map_err(Error::Refused)?;
+            lines.push(PlannedChange::new(
+                "service",
+                &service.name,
+                "remove",
+                String::new(),
+            ));
+        }
+        for wanted in &target.services {
+            lines.extend(self.add_change(view, &mut draft, rollout, wanted)?);
+        }
+        Ok((draft, lines))
+    }
+
+    /// Describes a service to create. Its ID follows from the request and its name.
+    pub fn new_service(
+        &self,
+        cluster: &Cluster,
+        request: RequestId,
+        text: &str,
+        auth: Option<&str>,
+    ) -> Result<NewService, Error> {
+        let spec = read(text)?;
+        let hash = Hasher::of(format!("{request} {}", spec.name));
+        let id = ServiceId::from_number(u128::from_be_bytes(std::array::from_fn(|at| {
+            hash.as_bytes()[at]
+        })));
+        let before = cluster
+            .service_named(&spec.name)
+            .map(|service| &service.spec);
+        let mut wanted = self
+            .specs(cluster)
+            .wanted(text, &spec, &spec.name, before)?;
+        wanted.registry_auth = auth.map(|auth| (self.encrypt)(id, auth));
+        Ok(NewService {
+            id,
+            name: spec.name,
+            wanted,
+        })
+    }
+
+    fn add_change(
+        &self,
+        view: &View<'_>,
+        draft: &mut Draft,
+        rollout: &Rollout,
+        wanted: &TargetService,
+    ) -> Result<Option<PlannedChange>, Error> {
+        let (text, missing) = with_current_files(&draft.cluster, self.stack, &wanted.spec)
+            .map_err(Error::Rejected)?;
+        let (spec, auth) = (read(&text)?, wanted.registry_auth.as_deref());
+        if let Some(file) = missing.first() {
+            return Err(Error::Conflict(format!(
+                "service {} needs the {file}, which was removed",
+                spec.name
+            )));
+        }
+        let before = draft
+            .cluster
+            .service_named(&spec.name)
+            .filter(|service| service.stack().as_ref() == Some(self.stack))
+            .cloned();
+        let (id, action, change) = if let Some(service) = &before {
+            read(&service.spec.text)?
+                .check_change(&spec)
+                .map_err(Error::Rejected)?;
+            let update = ServiceUpdate::Spec {
+                text,
+                registry_auth: None,
+                auth_from_previous: false,
+            };
+            let change = self.specs(&draft.cluster).change(
+                service.id,
+                &update,
+                auth.map(|auth| (self.encrypt)(service.id, auth)),
+            )?;
+            (
+                service.id,
+                action(service, &change, wanted),
+                StackChange::Update(service.id, change),
+            )
+        } else {
+            let new = self.new_service(&draft.cluster, rollout.id, &text, auth)?;
+            (new.id, Some("create"), StackChange::Add(new))
+        };
+        draft.push(change).map_err(Error::Refused)?;
+        let cluster = Arc::new(draft.cluster.clone());
+        let planned = View {
+            cluster: &cluster,
+            ..*view
+        };
+        let Some((after, action)) = cluster.service(id).zip(action) else {
+            return Ok(None);
+        };
+        if let Some(team) = self
+            .stack
+            .team
+            .as_ref()
+            .filter(|_| rollout.restores.is_some())
+        {
+            withdrawn::check_stored_spec(
+                &planned,
+                cluster.team(team).map_err(Error::Refused)?,
+                &after.spec,
+            )
+            .map_err(Error::Rejected)?;
+        }
+        let saved = |service: &Service| stack::save(&planned, service, None);
+        let mut details = Vec::from_iter(
+            before
+                .iter()
+                .map(|before| differences::describe(&saved(before), &saved(after))),
+        );
+        details.extend(wanted.pending.iter().filter(|_| before.is_some()).cloned());
+        details.extend(
+            cluster
+                .awaits_pre_deploy(id)
+                .then(|| "after its pre-deploy command".to_owned()),
+        );
+        details.retain(|detail| !detail.is_empty());
+        Ok(Some(PlannedChange::new(
+            "service",
+            &spec.name,
+            action,
+            details.join(", "),
+        )))
+    }
+
+    fn specs<'a>(&'a self, cluster: &'a Cluster) -> Specs<'a, &'a dyn Fn(Protocol, u16) -> bool> {
+        Specs {
+            cluster,
+            team: self.stack.team.as_ref(),
+            is_port_avoided: self.is_port_avoided,
+        }
+    }
+}
+
+/// Points a spec at the secrets and configs that have its names now. Drops and returns those that do not exist for its owner.
+pub fn with_current_files(
+    cluster: &Cluster,
+    stack: &ProjectKey,
+    spec: &str,
+) -> Result<(String, Vec<String>), ApiError> {
+    let mut missing = Vec::new();
+    let text = stored_spec::with_file_ids(spec, |kind, name| {
+        let file = cluster
+            .file_named(kind, name)
+            .filter(|file| stack.team.is_none() || file.team == stack.team);
+        missing.extend(file.is_none().then(|| format!("{kind} {name}")));
+        Some(file?.id.to_string())
+    })?;
+    Ok((text, missing))
+}
+
+fn action(
+    service: &Service,
+    change: &ServiceChange,
+    wanted: &TargetService,
+) -> Option<&'static str> {
+    match change {
+        ServiceChange::JobRun(_) => Some("run"),
+        ServiceChange::NextJobRun(_) => Some("update"),
+        _ if !wanted.pending.is_empty() || service.fallback().is_some() => Some("restart"),
+        ServiceChange::Tasks(_) | ServiceChange::Rollback { .. } => Some("restart"),
+        ServiceChange::Settings(_) => Some("update"),
+        ServiceChange::Unchanged(_) => None,
+    }
+}
+
+fn describe_file(cluster: &Cluster, change: &StackChange) -> Option<PlannedChange> {
+    let (kind, name) = match change {
+        StackChange::Rotate(new) => (new.kind, &new.name),
+        StackChange::Reinstate(id) => cluster.file(*id).map(|file| (file.kind, &file.name))?,
+        _ => return None,
+    };
+    Some(PlannedChange::new(
+        &kind.to_string(),
+        name,
+        "rotate",
+        String::new(),
+    ))
+}
+
+/// Returns a saved spec, with the ID of its image if the tag has moved since.
+fn with_former_image(
+    view: &View<'_>,
+    name: &str,
+    saved: &SavedService,
+) -> Result<String, ApiError> {
+    let id = saved
+        .image_id
+        .as_ref()
+        .filter(|_| !saved.image.contains('@'));
+    match id.map(|id| images::original_image(view, &saved.image, id)) {
+        None | Some(OriginalImage::ByName) => Ok(saved.spec.clone()),
+        Some(OriginalImage::ById(id)) => stored_spec::with_image(&saved.spec, &id),
+        Some(OriginalImage::Missing) => Err(missing_image(name, saved)),
+    }
+}
