@@ -6,8 +6,10 @@
 //! | [`capacity`] | whether its tasks will fit |
 //! | [`pre_deploy`] | when a service's migration runs, and what waits for it |
 //! | [`progress`] | whether a stack's rollout has succeeded or failed |
+//! | [`compose`] | the containers that the rollback of a project replaces |
 
 pub mod capacity;
+pub mod compose;
 pub mod pre_deploy;
 pub mod progress;
 pub mod stack;

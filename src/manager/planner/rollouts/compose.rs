@@ -1,0 +1,408 @@
+//! Plans the rollback of a Compose project. The leader then sends the requests that Compose would send for the former files.
+//!
+//! **Invariant**: a plan follows from the containers that exist, so an interrupted rollback is continued by planning again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::containers::create::{Body, Create};
+use api_compat::extensions::labels;
+use api_compat::extensions::original_request::Requested;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use flotilla_model::ContainerId;
+use flotilla_model::admin_api::PlannedChange;
+use flotilla_model::files::{Bind, FileMount, Storage, edit_list, paths};
+use flotilla_model::inventory::RunState;
+use flotilla_model::revision::ProjectKey;
+use flotilla_state::Object;
+use serde_json::{Value, json};
+
+use super::{Failure, check_uploads, missing_image};
+use crate::deploys::outcome::defect;
+use crate::deploys::{observed, was_stopped};
+use crate::files::stored;
+use crate::revisions::compose::{Replica, SavedReplica, unobserved};
+use crate::revisions::{SavedService, SavedSpecs, differences};
+use crate::scheduler::Pin;
+use crate::scheduler::successor::predecessor_in;
+use crate::view::{OriginalImage, View, images, is_anonymous};
+
+/// The changes of one service, in the order of the fields.
+#[derive(Debug, Default)]
+pub struct ServicePlan {
+    /// The description.
+    pub change: PlannedChange,
+    /// The unstarted containers of an interrupted attempt, which are removed.
+    pub leftovers: Vec<ContainerId>,
+    /// The containers to create, each with the one that it replaces.
+    pub creates: Vec<(SavedReplica, Option<ContainerId>)>,
+    /// The containers that the revision lacks, which are removed.
+    pub surplus: Vec<ContainerId>,
+    /// The unchanged containers that are started with the new ones.
+    pub stopped: Vec<ContainerId>,
+    /// The networks that the new containers need.
+    pub networks: Vec<String>,
+}
+
+/// Returns the services that change, each after its dependencies. `current` describes each container as a service of its own.
+pub fn plan(
+    view: &View<'_>,
+    project: &ProjectKey,
+    current: &[(Replica, SavedService)],
+    target: &SavedSpecs,
+) -> Result<Vec<ServicePlan>, ApiError> {
+    if let Some(name) = unobserved(view, project) {
+        return Err(ApiError::unavailable(format!(
+            "container {name} is being created, or its node is unreachable: try again"
+        )));
+    }
+    let mut by_service = BTreeMap::<_, Vec<_>>::new();
+    for found in current {
+        by_service.entry(&*found.0.service).or_default().push(found);
+    }
+    let adds_service = target.keys().any(|name| !by_service.contains_key(&**name));
+    let mut plans = Vec::new();
+    for (name, saved) in in_start_order(target) {
+        let replicas = by_service.remove(name).unwrap_or_default();
+        let is_job = saved.replicas.iter().all(|replica| !replica.runs);
+        let Some(mut plan) = plan_service(name, replicas, saved).filter(|_| !is_job) else {
+            continue;
+        };
+        if !plan.creates.is_empty() {
+            plan.networks = check_restorable(view, project, name, saved)?;
+        }
+        plans.push(plan);
+    }
+    let removals = by_service.into_iter().map(|(name, replicas)| ServicePlan {
+        change: PlannedChange::new("service", name, "remove", String::new()),
+        surplus: replicas
+            .iter()
+            .map(|(replica, _)| replica.container.id)
+            .collect(),
+        ..ServicePlan::default()
+    });
+    // A service that returns may have been renamed, and need the ports or the volumes of one that goes.
+    let at = if adds_service { 0 } else { plans.len() };
+    plans.splice(at..at, removals);
+    Ok(plans)
+}
+
+/// Returns a saved create body as it has to be sent now. `replaced` is the inspect response of the container that it replaces.
+pub fn restored_body(
+    view: &View<'_>,
+    target: &SavedSpecs,
+    saved: &[u8],
+    image_id: Option<&str>,
+    replaced: &Value,
+) -> Result<Vec<u8>, ApiError> {
+    // Compose names the containers whose namespaces or volumes it shares by their IDs.
+    let mut text = String::from_utf8_lossy(saved).into_owned();
+    for other in target.values().flat_map(|service| &service.replicas) {
+        if let Some(now) = view.inventory.named(&other.name).first() {
+            text = other.ids.iter().fold(text, |text, former| {
+                text.replace(&former.to_string(), &now.id.to_string())
+            });
+        }
+    }
+    let current = with_anonymous_volumes(text.as_bytes(), replaced)?;
+    let mut body = Body::parse(&current)?;
+    let name = body.read()?.image;
+    if let Some(OriginalImage::ById(id)) =
+        image_id.map(|id| images::original_image(view, &name, id))
+    {
+        body.set_image(&id);
+    }
+    Ok(Requested::record_more(&current, body.finish(), None))
+}
+
+/// Keeps a restored container with the data outside its volumes: written files, and the node's own paths that it may write to.
+pub fn data_pins(
+    view: &View<'_>,
+    wanted: &Create<'_>,
+    body: &[u8],
+    replaced: Option<ContainerId>,
+) -> Vec<Pin> {
+    let files = FileMount::all(wanted)
+        .into_iter()
+        .filter(|mount| mount.storage == Storage::File);
+    let mut pins = Vec::from_iter(files.filter_map(|mount| {
+        stored::all_data(view)
+            .iter()
+            .find(|data| data.volume == mount.volume)?
+            .pin()
+    }));
+    let mut binds = Json::parse(body)
+        .map(Bind::all)
+        .unwrap_or_default()
+        .into_iter();
+    if let Some(bind) = binds.find(|bind| !bind.is_read_only && !paths::is_everywhere(&bind.source))
+        && let Some(node) = replaced.and_then(|id| Some(view.inventory.get(&id)?.host.id))
+    {
+        pins.push(Pin {
+            nodes: BTreeSet::from([node]),
+            why: format!("the data in {} on {}", bind.source, view.node_name(node)),
+        });
+    }
+    pins
+}
+
+/// Returns true once no deploy is changing the project's containers on a reachable node.
+pub fn is_idle(view: &View<'_>, project: &ProjectKey) -> bool {
+    view.cluster
+        .deploys_in(&project.name)
+        .all(|(placement, member)| !member.is_undecided() && !view.is_up(placement.node))
+}
+
+/// Returns whether containers that were just started are healthy, once that is known.
+pub fn start_outcome(view: &View<'_>, started: &[ContainerId]) -> Option<Result<(), Failure>> {
+    let mut is_known = true;
+    for id in started {
+        let container = observed(
+            view,
+            view.cluster
+                .placement_of(*id)
+                .or_else(|| view.cluster.replacement_of(*id))?,
+        )?;
+        let has_failed = container.health() == "unhealthy"
+            || container.exit_code().is_some_and(|code| code != 0);
+        if let Some(defect) = defect(container).filter(|_| has_failed) {
+            return Some(Err(Failure {
+                reason: format!("{} {defect}", container.name()),
+                container: Some(container.id),
+            }));
+        }
+        is_known &= container.health() != "starting";
+    }
+    is_known.then_some(Ok(()))
+}
+
+fn plan_service(
+    name: &str,
+    mut current: Vec<&(Replica, SavedService)>,
+    saved: &SavedService,
+) -> Option<ServicePlan> {
+    let mut plan = ServicePlan::default();
+    let ids: BTreeSet<_> = current
+        .iter()
+        .map(|(replica, _)| format!("{:.12}", replica.container.id.to_string()))
+        .collect();
+    let leftovers = current.extract_if(.., |(replica, _)| {
+        predecessor_in(&replica.placement.name).is_some_and(|id| ids.contains(id))
+    });
+    plan.leftovers = leftovers.map(|(replica, _)| replica.container.id).collect();
+    let differing = current
+        .iter()
+        .find(|(_, own)| own.version.hash != saved.version.hash)
+        .or(current.first());
+    let detail = differing.map(|(_, own)| {
+        let mut whole = own.clone();
+        whole.version.containers = current
+            .iter()
+            .map(|(replica, _)| replica.placement.name.clone())
+            .collect();
+        differences::describe(&whole, saved)
+    });
+    for wanted in &saved.replicas {
+        let found = current
+            .extract_if(.., |(replica, _)| replica.placement.name == wanted.name)
+            .next();
+        match found {
+            // An unstarted one may lack the files that are copied into it.
+            Some((Replica { container, .. }, own))
+                if own.version.hash == saved.version.hash
+                    && container.state != RunState::Created =>
+            {
+                plan.stopped
+                    .extend(was_stopped(container).then_some(container.id));
+            }
+            _ => plan.creates.push((
+                wanted.clone(),
+                found.map(|(replica, _)| replica.container.id),
+            )),
+        }
+    }
+    // A container with another name still has the anonymous volumes.
+    plan.surplus = current
+        .iter()
+        .map(|(replica, _)| replica.container.id)
+        .collect();
+    for (_, replaced) in &mut plan.creates {
+        *replaced = replaced.or_else(|| plan.surplus.pop());
+    }
+    let action = match detail {
+        None => "create",
+        Some(_)
+            if !plan.stopped.is_empty()
+                || plan.creates.iter().any(|(_, replaced)| replaced.is_some()) =>
+        {
+            "restart"
+        }
+        Some(_)
+            if plan.creates.is_empty() && plan.surplus.is_empty() && plan.leftovers.is_empty() =>
+        {
+            return None;
+        }
+        Some(_) => "update",
+    };
+    plan.change = PlannedChange::new("service", name, action, detail.unwrap_or_default());
+    Some(plan)
+}
+
+/// Fails if something that a service needs is gone or has another owner. Returns its networks, which the caller looks up.
+fn check_restorable(
+    view: &View<'_>,
+    project: &ProjectKey,
+    name: &str,
+    saved: &SavedService,
+) -> Result<Vec<String>, ApiError> {
+    check_uploads(view, name, saved)?;
+    let wanted = Body::parse(saved.spec.as_bytes())?.read()?;
+    let has_image = match saved
+        .image_id
+        .as_ref()
+        .map(|id| images::original_image(view, &wanted.image, id))
+    {
+        None | Some(OriginalImage::ByName) => view.image(&wanted.image).is_some(),
+        Some(found) => matches!(found, OriginalImage::ById(_)),
+    };
+    if !has_image {
+        return Err(missing_image(name, saved));
+    }
+    for volume in wanted
+        .volumes
+        .iter()
+        .map(|volume| &*volume.name)
+        .filter(|volume| !is_anonymous(volume))
+    {
+        let is_own = project.team.is_none()
+            || view.cluster.owner_of(&Object::Volume(volume.to_owned())) == project.team.as_ref();
+        if !is_own || view.cluster.volume(volume).is_none() {
+            return Err(ApiError::conflict(format!(
+                "cannot restore {name}: its volume {volume} was removed"
+            )));
+        }
+    }
+    Ok(wanted
+        .networks
+        .iter()
+        .filter(|name| !matches!(&***name, "default" | "bridge" | "host" | "none"))
+        .map(ToString::to_string)
+        .collect())
+}
+
+fn in_start_order(specs: &SavedSpecs) -> Vec<(&str, &SavedService)> {
+    let dependencies = |saved: &SavedService| {
+        let list = Json::parse(saved.spec.as_bytes())
+            .ok()
+            .and_then(|body| body.at(&["Labels", labels::COMPOSE_DEPENDS_ON])?.str());
+        list.unwrap_or_default()
+            .split(',')
+            .filter_map(|entry| Some(entry.split_once(':')?.0.to_owned()))
+            .collect()
+    };
+    let mut open: BTreeMap<&str, Vec<String>> = specs
+        .iter()
+        .map(|(name, saved)| (&**name, dependencies(saved)))
+        .collect();
+    let mut ordered = Vec::new();
+    loop {
+        let free = open
+            .iter()
+            .find(|(_, needed)| needed.iter().all(|other| !open.contains_key(&**other)));
+        // Services that were deployed separately may form a cycle.
+        let Some((&name, _)) = free.or(open.first_key_value()) else {
+            return ordered;
+        };
+        open.remove(name);
+        ordered.push((name, &specs[name]));
+    }
+}
+
+/// Passes the anonymous volumes of the replaced container on, as Compose does. Those in the saved body may be outdated.
+fn with_anonymous_volumes(saved: &[u8], replaced: &Value) -> Result<Vec<u8>, ApiError> {
+    let root: Value = serde_json::from_slice(saved).unwrap_or_default();
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let is_unnamed = |name: &Value| {
+        name.as_str()
+            .is_none_or(|name| name.is_empty() || is_anonymous(name))
+    };
+    let (host, mut taken) = (&root["HostConfig"], BTreeSet::new());
+    let (unnamed, named): (Vec<_>, Vec<_>) = list(&host["Mounts"])
+        .into_iter()
+        .partition(|mount| mount["Type"] == "volume" && is_unnamed(&mount["Source"]));
+    taken.extend(
+        named
+            .iter()
+            .filter_map(|mount| Some(mount["Target"].as_str()?.to_owned())),
+    );
+    taken.extend(
+        list(&host["Binds"])
+            .iter()
+            .filter_map(|bind| Some(bind.as_str()?.split(':').nth(1)?.to_owned())),
+    );
+    taken.extend(
+        host["Tmpfs"]
+            .as_object()
+            .into_iter()
+            .flat_map(|all| all.keys().cloned()),
+    );
+    let mut body = Body::parse(saved)?;
+    taken.extend(
+        FileMount::all(&body.read()?)
+            .into_iter()
+            .map(|mount| mount.target),
+    );
+    let is_at = |target: &str, path: &Value| path.as_str() == Some(target.trim_end_matches('/'));
+    let mut inherited = list(&replaced["Mounts"]);
+    inherited.retain(|mount| {
+        mount["Name"].as_str().is_some_and(is_anonymous)
+            && !taken
+                .iter()
+                .any(|target| is_at(target, &mount["Destination"]))
+    });
+    let added = inherited.iter().map(|mount| {
+        let declared = unnamed.iter().find(|own| is_at(own["Target"].as_str().unwrap_or_default(), &mount["Destination"]));
+        let mut entry = declared.cloned().unwrap_or_else(|| json!({"Type": "volume", "Target": mount["Destination"], "ReadOnly": mount["RW"] == false}));
+        entry["Source"] = mount["Name"].clone();
+        entry
+    });
+    if !inherited.is_empty() {
+        let stays = |entry: &Json<'_>| {
+            !inherited
+                .iter()
+                .any(|mount| is_at(&entry.text_of("Target"), &mount["Destination"]))
+        };
+        edit_list(&mut body, "Mounts", stays, &Vec::from_iter(added));
+    }
+    Ok(body.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_current_anonymous_volumes_are_kept() {
+        let [former, current] = ["a", "b"].map(|digit| digit.repeat(64));
+        let replaced = json!({"Mounts": [{"Type": "volume", "Name": current, "Destination": "/data", "RW": true}]});
+        let mount = |source: &str| json!({"Mounts": [{"Type": "volume", "Source": source, "Target": "/data/"}]});
+        for (host, expected) in [
+            (json!({}), &*current),
+            (mount(""), &current),
+            (mount(&former), &current),
+            (mount("named"), "named"),
+            (json!({"Binds": ["named:/data:rw"]}), "named"),
+        ] {
+            let saved = json!({"Image": "db", "HostConfig": host}).to_string();
+            let body = with_anonymous_volumes(saved.as_bytes(), &replaced).expect("a body");
+            let wanted = Body::parse(&body)
+                .and_then(|body| body.read())
+                .expect("a body");
+            assert_eq!(
+                Vec::from_iter(wanted.volumes.iter().map(|volume| &*volume.name)),
+                [expected],
+                "{host}"
+            );
+        }
+    }
+}
