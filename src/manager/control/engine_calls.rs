@@ -60,3 +60,19 @@ pub(crate) fn retry_unless_final(
         removed => removed,
     }
 }
+
+/// Adds a container's last log lines and the output of its health check to the reason for its failure.
+pub(crate) async fn with_output(host: &Host, container: ContainerId, reason: String) -> String {
+    const LOG_LINES: usize = 20;
+    /// A rollback does not depend on them.
+    const READ_TIMEOUT: Duration = Duration::from_secs(3);
+    let (inspect, log) = tokio::join!(
+        host.within(READ_TIMEOUT, host.inspect_container(&container)),
+        host.within(READ_TIMEOUT, host.container_log(&container, LOG_LINES)),
+    );
+    flotilla_planner::deploys::outcome::with_output(
+        reason,
+        inspect.ok().as_deref(),
+        log.ok().as_deref(),
+    )
+}

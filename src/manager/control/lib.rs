@@ -21,6 +21,7 @@
 //! | `agents/` | [`Agents`] | the ingress, the tunnel, the keeper and the socket agent on nodes |
 //! | `rescheduling/` | [`Rescheduler`] | rescheduling from lost nodes, drains, rebalancing and volume moves |
 //! | `deploys/` | [`Deploys`] | updates of Compose services without downtime |
+//! | `projects/` | [`Projects`] | revisions and rollouts of Compose projects and stacks; pre-deploy commands |
 //! | `protection/` | [`Protector`] | backups, standby copies and failover of volumes |
 //!
 //! **Invariant**: a reservation is committed before any request to create, rename or start its container is sent.
@@ -44,6 +45,7 @@ mod manager;
 pub mod metrics;
 mod networks;
 mod nodes;
+mod projects;
 mod protection;
 mod rescheduling;
 mod services;
@@ -58,7 +60,7 @@ pub use crate::background::{Background, Periodic};
 pub use crate::cleanup::Cleanup;
 pub use crate::containers::Containers;
 pub use crate::containers::create::Created;
-pub use crate::containers::create_spec::{CreateSpec, Error as CreateSpecError};
+pub use crate::containers::create_spec::{CopiedFiles, CreateSpec, Error as CreateSpecError};
 pub use crate::containers::ports::PORTS_PATH;
 pub use crate::deploys::Deploys;
 pub use crate::disks::Disks;
@@ -79,6 +81,7 @@ pub use crate::nodes::Nodes;
 pub use crate::nodes::engine_tls::ReplicatedTlsFiles;
 pub use crate::nodes::lost_containers::MovingContainer;
 pub use crate::nodes::reachability::REACHED_PATH;
+pub use crate::projects::{Projects, StackRequest};
 pub use crate::protection::{Protector, StateSource};
 pub use crate::rescheduling::Rescheduler;
 pub use crate::rescheduling::volume_moves::{Copied, VolumeMoveInput};

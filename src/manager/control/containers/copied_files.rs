@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
-use flotilla_model::{BlobId, ContainerId, RequestId};
+use flotilla_model::inventory::Container;
+use flotilla_model::{BlobId, ContainerId};
 use flotilla_state::{Command, REVISIONS};
 use http::{HeaderValue, Method};
 
@@ -18,13 +19,15 @@ use crate::leader::log::Proposal;
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Containers {
-    /// Adds an archive that an engine has extracted to its container's create spec.
-    pub async fn keep_copy(
+    /// Adds archives that an engine has extracted to their container's create spec.
+    pub async fn keep_copies(
         &self,
-        request: RequestId,
-        query: String,
-        archive: &[u8],
+        container: &Container,
+        copies: &[CopiedFiles],
     ) -> Result<(), Error> {
+        let Some(request) = container.request.filter(|_| !copies.is_empty()) else {
+            return Ok(());
+        };
         let cluster = self.core.cluster();
         let Some(placement) = cluster
             .placement(request)
@@ -38,12 +41,8 @@ impl Containers {
         else {
             return Ok(());
         };
-        let copy = CopiedFiles {
-            query,
-            archive: hex::encode(archive),
-        };
-        spec.copies.retain(|earlier| *earlier != copy);
-        spec.copies.push(copy);
+        spec.copies.retain(|earlier| !copies.contains(earlier));
+        spec.copies.extend_from_slice(copies);
         let Some(blob) = self.encrypt_spec(&spec, request) else {
             return Ok(());
         };
@@ -60,7 +59,7 @@ impl Containers {
     }
 
     /// Extracts the archives of a create spec into a container that was created from it.
-    pub(crate) async fn repeat_copies(
+    pub async fn repeat_copies(
         &self,
         host: &Host,
         container: ContainerId,
@@ -86,7 +85,15 @@ impl Containers {
 }
 
 impl CopiedFiles {
-    pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
+    /// Describes a request that has extracted an archive.
+    pub fn new(query: String, archive: &[u8]) -> Self {
+        Self {
+            query,
+            archive: hex::encode(archive),
+        }
+    }
+
+    fn bytes(&self) -> Result<Vec<u8>, Error> {
         hex::decode(&self.archive)
             .map_err(|error| Error::Conflict(format!("a stored archive cannot be read: {error}")))
     }

@@ -192,7 +192,7 @@ impl CreateSpec {
     }
 
     /// Reads decrypted bytes.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let written: Written<'_> = serde_json::from_slice(bytes)?;
         Ok(Self {
             version: ApiVersion::parse(&written.version).ok_or(DecodeError::Version)?,

@@ -72,7 +72,7 @@ pub(crate) async fn read_create_spec(
 }
 
 /// Returns a random ID that begins with the time. The store sorts blobs by ID, so those of one write share its pages.
-fn new_blob_id() -> raft_store::BlobId {
+pub(crate) fn new_blob_id() -> raft_store::BlobId {
     let mut id: [u8; 32] = clock::random_bytes();
     id[..8].copy_from_slice(&clock::now().as_microsecond().to_be_bytes());
     raft_store::BlobId(id)

@@ -14,14 +14,10 @@ use flotilla_state::{Command, DeployStep};
 use futures_util::future::BoxFuture;
 
 use super::Deploys;
-use crate::engine_calls::{STOP_TIMEOUT, rename};
+use crate::engine_calls::{STOP_TIMEOUT, rename, with_output};
 use crate::job_error::JobError;
 use crate::leader::term::Term;
 
-/// The number of log lines in the reason for a failure.
-const LOG_LINES: usize = 20;
-/// Timeout for reading them. The rollback does not depend on them.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for a client that has just looked up a container's name to finish its request.
 const LOOKUP_GRACE: Duration = Duration::from_secs(1);
 
@@ -76,6 +72,7 @@ impl Deploys {
                 }
                 (DeployJob::Remove, Some(member)) if member.is_retired() => {
                     self.stop(term, host, placement, &container).await?;
+                    self.core.keep_replaced_log(&container).await;
                     self.cleanup.remove_container(host, id, true).await?;
                     self.core.commit(Command::Remove { request }).await?;
                     Ok(())
@@ -149,12 +146,12 @@ impl Deploys {
             return Ok(());
         };
         tracing::warn!(name = member.replica, defect, "rolling back a deploy");
-        let (inspect, log) = tokio::join!(
-            host.within(READ_TIMEOUT, host.inspect_container(&container.id)),
-            host.within(READ_TIMEOUT, host.container_log(&container.id, LOG_LINES)),
-        );
-        let reason = format!("the new {} {defect}", member.replica);
-        let reason = outcome::with_output(reason, inspect.ok().as_deref(), log.ok().as_deref());
+        let reason = with_output(
+            host,
+            container.id,
+            format!("the new {} {defect}", member.replica),
+        )
+        .await;
         Ok(self
             .step_unless_ended(placement.request, DeployStep::Fail { reason })
             .await?)

@@ -29,7 +29,7 @@ use crate::rescheduling::rebalance::AutoRebalance;
 use crate::rescheduling::volume_moves::collection::HelperCollection;
 use crate::{
     Autoscaler, Cleanup, Containers, Core, Deploys, Disks, Images, LocalIngress, Networks, Nodes,
-    Protector, Rescheduler, Services, StateSource, Volumes,
+    Projects, Protector, Rescheduler, Services, StateSource, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.
@@ -65,6 +65,8 @@ pub struct Manager {
     pub rescheduler: Arc<Rescheduler>,
     /// Replaces the containers of Compose services.
     pub deploys: Arc<Deploys>,
+    /// Records the revisions of projects and stacks, and rolls stacks out.
+    pub projects: Arc<Projects>,
     /// Backs up volumes, and keeps their standby copies.
     pub protector: Arc<Protector>,
 }
@@ -100,6 +102,7 @@ impl Manager {
             &services,
         );
         let deploys = Deploys::new(&core, &cleanup, &services, &rescheduler);
+        let projects = Projects::new(&core, &containers, &services, &autoscaler);
         let protector = Protector::new(&core, &volumes, &files, &rescheduler, state_source);
         Arc::new(Self {
             metrics: Arc::clone(&core.metrics),
@@ -117,6 +120,7 @@ impl Manager {
             agents,
             rescheduler,
             deploys,
+            projects,
             protector,
         })
     }
@@ -147,6 +151,7 @@ impl Manager {
             () = background.repeat(Autoscaling::new(&self.autoscaler, term)) => {}
             () = Arc::clone(&self.files).maintain() => {}
             () = self.protector.maintain(term) => {}
+            () = self.projects.maintain(term) => {}
         }
     }
 

@@ -137,7 +137,7 @@ impl Services {
         }
     }
 
-    fn seal_auth(&self, service: ServiceId, auth: &str) -> Sealed {
+    pub(crate) fn seal_auth(&self, service: ServiceId, auth: &str) -> Sealed {
         let context = service.to_string();
         let nonce = clock::random_bytes();
         Sealed::new(
@@ -148,7 +148,7 @@ impl Services {
     }
 
     /// Returns the registry credentials of a service as its client sent them.
-    pub(super) fn registry_auth(&self, service: &Service) -> Option<String> {
+    pub(crate) fn registry_auth(&self, service: &Service) -> Option<String> {
         let context = service.id.to_string();
         let sealed = service.spec.registry_auth.as_ref()?;
         let plain = self

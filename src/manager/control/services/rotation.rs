@@ -80,7 +80,7 @@ impl Services {
     }
 
     /// Returns the object with the new data. It keeps its ID if the data is the same.
-    async fn next_generation(
+    pub(crate) async fn next_generation(
         &self,
         known: &ServiceFile,
         data: Vec<u8>,

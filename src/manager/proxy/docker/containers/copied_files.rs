@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels;
 use api_compat::protocol::route::Operation;
+use flotilla_control::CopiedFiles;
 use flotilla_engine::Host;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_transport::full;
@@ -54,11 +55,11 @@ pub(super) async fn extract(
     // Another node's engine may not be able to decompress an archive safely.
     let is_plain =
         archive.get(MAGIC) == Some(b"ustar") && archive.first().is_some_and(u8::is_ascii_graphic);
-    if let Some(request) = container.request.filter(|_| is_plain) {
+    if is_plain {
         proxy
             .manager
             .containers
-            .keep_copy(request, query, &archive)
+            .keep_copies(container, &[CopiedFiles::new(query, &archive)])
             .await
             .map_err(from_manager)?;
     }

@@ -1,0 +1,304 @@
+//! Adds a revision when a project differs from its latest one.
+//!
+//! **Invariant**: the comparison is also made before each change and each read of the history. So a new leader loses no revision,
+//! but only the name of its author.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use flotilla_model::Caller;
+use flotilla_model::files::Hasher;
+use flotilla_model::revision::{Author, ProjectKey, Revision};
+use flotilla_planner::revisions::compose::{self, Replica, SpecParts};
+use flotilla_planner::revisions::{self, SavedService, SavedSpecs, Settled, stack};
+use flotilla_runtime::clock;
+use flotilla_state::projects::HistoryStep;
+use futures_util::future::BoxFuture;
+
+use super::{Projects, unreadable};
+use crate::background::Periodic;
+use crate::{Error, Leader};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after which a `docker stack deploy` has ended. It asks a registry before each service.
+const STACK_PAUSE: Duration = Duration::from_secs(10);
+/// How long the background task waits for a project to settle.
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(30);
+/// The size limit for the specs of one revision. A larger blob would delay other commits.
+const MAX_BYTES: usize = 4 << 20;
+
+/// The changes of a project that no revision has yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Unrecorded {
+    author: Author,
+    /// The services that have changed.
+    services: BTreeSet<String>,
+    last: Instant,
+}
+
+/// Whether a project that has only lost containers or services gets a revision. It may be in the middle of its removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Removals {
+    Record,
+    Postpone,
+}
+
+/// The background task that records the projects that clients have changed.
+pub(super) struct Recording<'a>(&'a Projects);
+
+impl<'a> Recording<'a> {
+    /// Begins with all projects, because the last leader may not have recorded them.
+    pub(super) fn new(projects: &'a Projects) -> Self {
+        projects.unrecorded.lock().clear();
+        let cluster = projects.core.cluster();
+        for (project, _) in cluster
+            .histories()
+            .filter(|(project, _)| cluster.is_deployed(project))
+        {
+            projects.mark(project, Author::default(), None);
+        }
+        Self(projects)
+    }
+}
+
+impl Periodic for Recording<'_> {
+    const NAME: &'static str = "revisions";
+    type Error = Error;
+
+    fn pause(&self) -> Duration {
+        INTERVAL
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        let (projects, now, mut outcome) = (self.0, clock::instant(), Ok(()));
+        projects
+            .unrecorded
+            .lock()
+            .retain(|_, changes| now - changes.last < SETTLE_TIMEOUT);
+        let all = projects.unrecorded.lock().clone();
+        for (project, changes) in all {
+            if !project.is_stack || changes.services.is_empty() || now - changes.last >= STACK_PAUSE
+            {
+                outcome = projects
+                    .record_with(&project, Removals::Postpone)
+                    .await
+                    .map(drop)
+                    .and(outcome);
+            }
+        }
+        outcome
+    }
+}
+
+impl Projects {
+    /// Records a project as it is before a client changes one of its services. A failure does not stop that change.
+    pub async fn before_change(&self, project: &ProjectKey, service: &str) {
+        // `docker stack deploy` changes each service once.
+        let is_same_deploy = project.is_stack
+            && self.unrecorded.lock().get(project).is_some_and(|changes| {
+                !changes.services.is_empty() && !changes.services.contains(service)
+            });
+        if !is_same_deploy {
+            self.core
+                .log_failure(self.record_with(project, Removals::Postpone).await);
+            if let Some(changes) = self.unrecorded.lock().get_mut(project) {
+                changes.services.clear();
+            }
+        }
+    }
+
+    /// Notes that a client has changed a service.
+    pub fn after_change(&self, project: &ProjectKey, service: &str, caller: &Caller) {
+        self.mark(
+            project,
+            Author {
+                identity: caller.identity.clone(),
+                restored: None,
+            },
+            Some(service),
+        );
+    }
+
+    /// Adds a revision if one is due. Returns true if the project is now as its latest revision describes it.
+    pub async fn record(&self, project: &ProjectKey) -> Result<bool, Error> {
+        self.record_with(project, Removals::Record).await
+    }
+
+    /// Returns the specs of a revision.
+    pub async fn specs_of(&self, revision: &Revision) -> Result<SavedSpecs, Error> {
+        serde_json::from_slice(&self.core.history_data(revision.specs).await?).map_err(unreadable)
+    }
+
+    pub(super) fn mark(&self, project: &ProjectKey, author: Author, service: Option<&str>) {
+        if self.core.cluster().policy().keep_revisions.is_some() {
+            let mut all = self.unrecorded.lock();
+            let earlier = all
+                .remove(project)
+                .filter(|_| service.is_some())
+                .into_iter()
+                .flat_map(|changes| changes.services);
+            let services = earlier.chain(service.map(str::to_owned)).collect();
+            all.insert(
+                project.clone(),
+                Unrecorded {
+                    author,
+                    services,
+                    last: clock::instant(),
+                },
+            );
+        }
+    }
+
+    /// Reads the create spec of each container.
+    pub(super) async fn save_replicas(
+        &self,
+        replicas: Vec<Replica>,
+    ) -> Result<Vec<(Replica, SavedService)>, Error> {
+        let mut all = Vec::new();
+        for replica in replicas {
+            let missing = || {
+                Error::Conflict(format!(
+                    "container {} has no create spec: try again",
+                    replica.placement.name
+                ))
+            };
+            let spec = self
+                .containers
+                .create_spec(replica.placement.request)
+                .await?
+                .ok_or_else(missing)?;
+            // A header has the time of the copy.
+            let copies = spec.copies.iter().map(|copy| {
+                copy.archive
+                    .get(2 * crate::tar_stream::BLOCK..)
+                    .unwrap_or_default()
+            });
+            let parts = SpecParts {
+                body: &spec.body,
+                image_id: spec.image.clone(),
+                copies: Hasher::of(String::from_iter(BTreeSet::from_iter(copies))),
+                encoded: String::from_utf8_lossy(&spec.encode().ok_or_else(missing)?).into_owned(),
+            };
+            let saved = compose::save(&replica, parts).map_err(Error::Rejected)?;
+            all.push((replica, saved));
+        }
+        Ok(all)
+    }
+
+    fn record_with<'a>(
+        &'a self,
+        project: &'a ProjectKey,
+        removals: Removals,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let _lock = self.locks.lock(project.clone()).await;
+            let (cluster, noted) = (
+                self.core.cluster(),
+                self.unrecorded.lock().get(project).cloned(),
+            );
+            if cluster.policy().keep_revisions.is_none()
+                || cluster.rollout(project).is_some()
+                || self.core.leader() != Leader::Me
+            {
+                return Ok(false);
+            }
+            let latest = cluster.revisions(project).last();
+            let Some((settled, specs)) = self.read(project, latest).await? else {
+                return Ok(false);
+            };
+            if let Some(specs) =
+                specs.filter(|specs| latest.is_none_or(|latest| !revisions::is_same(latest, specs)))
+            {
+                if removals == Removals::Postpone
+                    && latest.is_some_and(|latest| !revisions::adds_to(latest, &specs))
+                {
+                    return Ok(false);
+                }
+                let author = noted
+                    .as_ref()
+                    .map(|changes| changes.author.clone())
+                    .unwrap_or_default();
+                self.add_revision(project, latest, settled, author, &specs)
+                    .await?;
+            }
+            let mut all = self.unrecorded.lock();
+            if all.get(project) == noted.as_ref() {
+                all.remove(project);
+            }
+            Ok(true)
+        })
+    }
+
+    /// Reads a project if it has settled. Leaves out the specs if it has the same objects as in `latest`.
+    async fn read(
+        &self,
+        project: &ProjectKey,
+        latest: Option<&Revision>,
+    ) -> Result<Option<(Settled, Option<SavedSpecs>)>, Error> {
+        let is_new = |settled: Settled| latest.is_none_or(|latest| latest.source != settled.source);
+        if project.is_stack {
+            return Ok(self.core.view(|view| {
+                let services = stack::services(view.cluster, project);
+                let settled = stack::settled(view.cluster, &services)?;
+                let saved = services.iter().map(|service| {
+                    (
+                        service.name.clone(),
+                        stack::save(view, service, self.services.registry_auth(service)),
+                    )
+                });
+                Some((settled, is_new(settled).then(|| saved.collect())))
+            }));
+        }
+        let found = self.core.view(|view| {
+            let replicas = compose::replicas(view, project);
+            compose::settled(view, project, &replicas).zip(Some(replicas))
+        });
+        Ok(match found {
+            Some((settled, replicas)) if is_new(settled) => {
+                compose::join(self.save_replicas(replicas).await?)
+                    .map(|specs| (settled, Some(specs)))
+            }
+            found => found.map(|(settled, _)| (settled, None)),
+        })
+    }
+
+    async fn add_revision(
+        &self,
+        project: &ProjectKey,
+        latest: Option<&Revision>,
+        mut settled: Settled,
+        author: Author,
+        specs: &SavedSpecs,
+    ) -> Result<(), Error> {
+        let data = serde_json::to_vec(specs).map_err(unreadable)?;
+        if data.len() > MAX_BYTES {
+            self.unrecorded.lock().remove(project);
+            return Err(Error::Conflict(format!(
+                "{project} gets no revision, because its specs exceed {} MiB",
+                MAX_BYTES >> 20
+            )));
+        }
+        let mut before = SavedSpecs::new();
+        if let Some(latest) = latest {
+            // A damaged revision only spoils the description of the next.
+            before = match self.specs_of(latest).await {
+                Err(error @ Error::Late(_)) => return Err(error),
+                read => read.unwrap_or_default(),
+            };
+            // A removal leaves no time behind.
+            if settled.at <= latest.at {
+                settled.at = clock::now();
+            }
+        }
+        let number = latest.map_or(1, |latest| latest.number + 1);
+        let step = |blob| {
+            HistoryStep::Record(
+                project.clone(),
+                Box::new(revisions::revision(
+                    number, settled, author, &before, specs, blob,
+                )),
+            )
+        };
+        self.core.commit_history(&data, step).await
+    }
+}

@@ -1,0 +1,199 @@
+//! Plans the deploy of a stack or a rollback, and commits its beginning.
+
+use std::sync::Arc;
+
+use api_compat::swarm::file_spec::{FileSpec, Kind};
+use flotilla_model::admin_api::{PlannedChange, RolloutPlan};
+use flotilla_model::revision::ProjectKey;
+use flotilla_planner::revisions::{self, SavedSpecs};
+use flotilla_planner::rollouts::capacity;
+use flotilla_planner::rollouts::compose::{self, ServicePlan};
+use flotilla_planner::rollouts::stack::Target;
+use flotilla_state::projects::{Rollout, RolloutStep, StackChange};
+use flotilla_state::{Cluster, Command, NewFile, Refusal};
+use futures_util::future::BoxFuture;
+use raft_store::Blob;
+
+use super::Projects;
+use crate::Error;
+use crate::leader::log::Proposal;
+
+/// A validated request to deploy a stack.
+#[derive(Debug, Default)]
+pub struct StackRequest {
+    /// Its services.
+    pub target: Target,
+    /// Its secrets and configs that exist already.
+    pub files: Vec<(Kind, FileSpec)>,
+}
+
+impl Projects {
+    /// Begins the deploy of a stack, unless this is a dry run.
+    pub fn deploy_stack<'a>(
+        &'a self,
+        stack: &'a ProjectKey,
+        request: StackRequest,
+        rollout: Rollout,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<RolloutPlan, Error>> {
+        Box::pin(async move {
+            let (StackRequest { mut target, files }, mut blobs) = (request, Vec::new());
+            for (kind, spec) in files {
+                let known = self
+                    .core
+                    .cluster()
+                    .file_named(kind, &spec.name)
+                    .filter(|known| rollout.caller.sees(known.team.as_ref()))
+                    .cloned();
+                let known = known.ok_or_else(|| Error::Rejected(kind.missing(&[&spec.name])))?;
+                let (new, blob) = self.services.next_generation(&known, spec.data).await?;
+                if new.id != known.id {
+                    target.files.push(StackChange::Rotate(NewFile {
+                        labels: spec.labels,
+                        is_template: spec.is_template,
+                        ..new
+                    }));
+                    blobs.push(blob);
+                } else if spec.labels != known.labels && !is_dry_run {
+                    self.services
+                        .label_file(known.id, known.version, spec.labels, &rollout.caller)
+                        .await?;
+                }
+            }
+            if is_dry_run {
+                return self.preview(stack, &target, &rollout);
+            }
+            self.core.log_failure(self.record(stack).await);
+            self.begin(stack, &target, &rollout, blobs).await
+        })
+    }
+
+    /// Begins a rollback, unless this is a dry run. Without a revision in `rollout`, it restores the previous one.
+    pub fn roll_back<'a>(
+        &'a self,
+        project: &'a ProjectKey,
+        mut rollout: Rollout,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<RolloutPlan, Error>> {
+        Box::pin(async move {
+            let (is_recorded, cluster) = (self.record(project).await?, self.core.cluster());
+            let mut deploys = cluster.deploys_in(&project.name);
+            if cluster.rollout(project).is_some()
+                || (!project.is_stack && deploys.any(|(_, member)| member.is_undecided()))
+            {
+                return Err(Error::Refused(Refusal::RolloutInProgress {
+                    project: project.to_string(),
+                }));
+            }
+            let revision = revisions::target(
+                project,
+                cluster.revisions(project),
+                rollout.restores,
+                is_recorded,
+            )
+            .map_err(Error::Rejected)?;
+            if !cluster.is_deployed(project) {
+                return Err(Error::Conflict(format!(
+                    "{project} was removed: deploy it again"
+                )));
+            }
+            rollout.restores = Some(revision.number);
+            let specs = self.specs_of(revision).await?;
+            let (mut target, mut of_containers) = (Target::default(), Vec::new());
+            if project.is_stack {
+                target = self
+                    .core
+                    .view(|view| Target::of_revision(view, project, &specs))
+                    .map_err(Error::Rejected)?;
+            } else {
+                of_containers = self.plan_containers(project, &specs).await?;
+            }
+            let mut plan = if is_dry_run {
+                self.preview(project, &target, &rollout)?
+            } else {
+                self.begin(project, &target, &rollout, Vec::new()).await?
+            };
+            plan.changes
+                .extend(of_containers.into_iter().map(|service| service.change));
+            Ok(plan)
+        })
+    }
+
+    /// Returns the changes that bring a Compose project to these specs.
+    pub async fn plan_containers(
+        &self,
+        project: &ProjectKey,
+        specs: &SavedSpecs,
+    ) -> Result<Vec<ServicePlan>, Error> {
+        let current = self
+            .save_replicas(
+                self.core
+                    .view(|view| revisions::compose::replicas(view, project)),
+            )
+            .await?;
+        self.core
+            .view(|view| compose::plan(view, project, &current, specs))
+            .map_err(Error::Rejected)
+    }
+
+    fn preview(
+        &self,
+        project: &ProjectKey,
+        target: &Target,
+        rollout: &Rollout,
+    ) -> Result<RolloutPlan, Error> {
+        let (draft, mut changes) = self.with_planner(project, |planner| {
+            self.core.view(|view| planner.plan(view, rollout, target))
+        })?;
+        for (service, obstacle) in
+            capacity::obstacles(&*self.autoscaler, &draft, &self.core.as_caller())
+        {
+            let is_of_service = |change: &&mut PlannedChange| {
+                change.object.strip_prefix("service ") == Some(&service)
+            };
+            if let Some(change) = changes.iter_mut().find(is_of_service) {
+                change.obstacle = Some(obstacle);
+            }
+        }
+        Ok(RolloutPlan {
+            restores: rollout.restores,
+            changes,
+            ..RolloutPlan::default()
+        })
+    }
+
+    async fn begin(
+        &self,
+        project: &ProjectKey,
+        target: &Target,
+        rollout: &Rollout,
+        blobs: Vec<Blob>,
+    ) -> Result<RolloutPlan, Error> {
+        let decide = |cluster: &Arc<Cluster>| {
+            let (draft, changes) = self.with_planner(project, |planner| {
+                self.core
+                    .view_of(cluster, |view| planner.plan(view, rollout, target))
+            })?;
+            let step = RolloutStep::Begin(Box::new(rollout.clone()), draft.changes);
+            let command = Command::StepRollout {
+                project: project.clone(),
+                id: rollout.id,
+                step,
+            };
+            Ok::<_, Error>((
+                Proposal {
+                    blobs: blobs.clone(),
+                    ..Proposal::new(rollout.id, rollout.caller.clone(), command)
+                },
+                changes,
+            ))
+        };
+        let (_, changes) = self.core.term().log.decide(decide).await?;
+        Ok(RolloutPlan {
+            id: Some(rollout.id.to_string()),
+            restores: rollout.restores,
+            changes,
+            warnings: Vec::new(),
+        })
+    }
+}
