@@ -17,6 +17,8 @@ pub enum Action {
     RestartService,
     /// Restores a service's previous spec.
     RollBack,
+    /// Restores a revision of a project or stack.
+    RestoreRevision,
     /// Removes a service.
     RemoveService,
     /// Restarts the running members of a project or stack.
@@ -44,7 +46,7 @@ pub enum Action {
 }
 
 /// The path, button label and required role of each action.
-const ALL: [(Action, &str, &str, Role); 16] = [
+const ALL: [(Action, &str, &str, Role); 17] = [
     (Action::Create, "create", "Create", Role::All),
     (Action::Scale, "scale", "Scale", Role::Operate),
     (
@@ -54,6 +56,12 @@ const ALL: [(Action, &str, &str, Role); 16] = [
         Role::Operate,
     ),
     (Action::RollBack, "roll-back", "Roll back", Role::Operate),
+    (
+        Action::RestoreRevision,
+        "restore-revision",
+        "Roll back",
+        Role::Operate,
+    ),
     (Action::RemoveService, "remove-service", "Remove", Role::All),
     (
         Action::RestartProject,

@@ -18,6 +18,7 @@ pub mod managers;
 pub mod node;
 pub mod overview;
 pub mod project;
+pub mod revisions;
 pub mod service;
 pub mod volume;
 pub mod waiting;

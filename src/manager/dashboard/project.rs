@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
+use api_compat::swarm::stored_spec;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Service, TeamName};
 use flotilla_planner::access::ownership::team_of;
@@ -16,7 +17,7 @@ use crate::logs::Source;
 use crate::overview::Headline;
 use crate::service::{self, Progress};
 use crate::waiting::{Problem, Problems};
-use crate::{Action, Cell, Page, Role, Table, Tone};
+use crate::{Action, Cell, Page, Role, Table, Tone, revisions};
 
 /// The members of a compose project, or of a stack.
 #[derive(Debug, Default)]
@@ -102,7 +103,7 @@ impl Project {
                 "headline",
                 &Headline {
                     sentence: self.state(view),
-                    lines: self.teams(view).into_iter().map(team_line).collect(),
+                    lines: self.lines(view, name),
                 },
             )
             .fixed("buttons", &buttons(name, role))
@@ -113,6 +114,37 @@ impl Project {
                 &container::table(view, self.containers.iter().collect()),
             )
             .live("failure", &Failures(failure))
+            .live("revisions", &revisions::table(view, name, role))
+    }
+
+    /// Returns the lines below the headline.
+    fn lines(&self, view: &View<'_>, name: &str) -> Vec<Cell> {
+        let of_container = |container: &Arc<Container>| {
+            container
+                .label(labels::COMPOSE_SERVICE)
+                .zip(container.label(labels::ROUTE))
+        };
+        let of_service = |service: &Arc<Service>| {
+            Some((
+                service.name.clone(),
+                stored_spec::label(&service.spec.text, labels::ROUTE)?,
+            ))
+        };
+        let routes: BTreeSet<_> = self
+            .containers
+            .iter()
+            .filter_map(of_container)
+            .chain(self.services.iter().filter_map(of_service))
+            .collect();
+        let routes = routes
+            .into_iter()
+            .map(|(service, routes)| Cell::text(format!("Routes to {service}: {routes}")));
+        self.teams(view)
+            .into_iter()
+            .map(team_line)
+            .chain(routes)
+            .chain(revisions::rollout_line(view, name))
+            .collect()
     }
 
     /// Returns the teams of its members. Only an older project can have several.

@@ -16,7 +16,7 @@ use crate::logs::Source;
 use crate::overview::Headline;
 use crate::versions::Versions;
 use crate::waiting::{Problem, Problems};
-use crate::{Action, Cell, Page, Role, Table, Tone, link};
+use crate::{Action, Cell, Page, Role, Table, Tone, link, revisions};
 
 /// The columns of [`row`].
 pub(super) const COLUMNS: &[&str] = &["Service", "State", "Image", "Ports"];
@@ -178,6 +178,10 @@ fn headline(view: &View<'_>, service: &Service) -> Headline {
     if !service.spec.ports.is_empty() {
         lines.push(Cell::text(format!("Ports {}", ports(service))));
     }
+    let routes = Vec::from_iter(service.spec.entry().routes.iter().map(ToString::to_string));
+    if !routes.is_empty() {
+        lines.push(Cell::text(format!("Routes {}", routes.join(", "))));
+    }
     lines.extend(
         service
             .update
@@ -201,9 +205,14 @@ fn buttons(service: &Service, role: Role) -> Buttons<'_> {
     };
     let mut actions = vec![Action::RestartService, Action::RemoveService];
     actions.extend(replicas.map(|_| Action::Scale));
-    actions.extend(service.previous.as_ref().map(|_| Action::RollBack));
+
     let mut buttons = Buttons::new(&service.name, &actions, role);
     buttons.replicas = replicas.unwrap_or(0);
+    if service.previous.is_some() && role >= Role::Operate {
+        buttons
+            .links
+            .push(Cell::text("Roll back").to(link("roll-back", &service.name)));
+    }
     buttons
         .links
         .push(Source::Service(service.name.clone()).link());
@@ -234,10 +243,15 @@ impl Tasks {
         let (mut ended, mut live): (Vec<_>, Vec<_>) = tasks.partition(|task| task.has_ended());
         live.sort_by_cached_key(|task| (task.node.map(|node| view.node_name(node)), task.slot));
         ended.sort_by_key(|task| std::cmp::Reverse(task.number));
-        let columns = &["Node", "Task", "State", "Since", "Reason"];
+        let columns = &["Node", "Task", "State", "Since", "Reason", "Revision"];
+        let known = service
+            .stack()
+            .map_or(&[][..], |stack| view.cluster.revisions(&stack));
         let table = |caption, tasks: &[&Arc<Task>]| {
             Table::of(caption, columns, tasks, |task| {
-                task_row(view, service, task)
+                let mut row = task_row(view, service, task);
+                row.push(revisions::of_task(known, service, task));
+                row
             })
         };
         Self {

@@ -155,6 +155,8 @@ await run({
     await me.sees("Running 3/3");
     await lab("docker service update -d --env-add COLOUR=green api");
     await me.sees(/COLOUR\s+blue\s+green/);
+    await me.follow("Roll back");
+    await me.sees(/After the rollback.*COLOUR\s+green\s+blue/);
     await me.press("Roll back");
     await me.sees(/Running 3\/3.*COLOUR\s+green\s+blue/);
   },

@@ -6,15 +6,16 @@ use api_compat::images::progress;
 use api_compat::images::reference::ImageRef;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
-use flotilla_dashboard::{Action, NewWorkload, edit, link};
+use flotilla_dashboard::{Action, NewWorkload, edit, link, revisions};
 use flotilla_model::admin_api;
 use flotilla_model::parse::read_duration;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::screens::{find_node, find_project, find_service};
-use super::visitor::{Visitor, escaped};
+use super::visitor::Visitor;
 use crate::forward::reply;
+use crate::server::internal_client::escaped;
 
 /// Maximum number of attempts to update a service.
 const UPDATE_TRIES: usize = 4;
@@ -31,7 +32,11 @@ pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Ne
         Action::Create => create(visitor, &form).await,
         Action::Scale => scale(visitor, name, form.text("replicas")).await,
         Action::RestartService => update_service(visitor, name, "", force_update).await,
-        Action::RollBack => update_service(visitor, name, "&rollback=previous", |_| ()).await,
+        Action::RollBack => roll_back(visitor, name, form.text("target")).await,
+        Action::RestoreRevision => {
+            restore_revision(visitor, &form, false).await?;
+            Ok(link("project", name.rsplit('/').next().unwrap_or(name)))
+        }
         Action::RemoveService => {
             remove(
                 visitor,
@@ -74,6 +79,39 @@ pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Ne
             Ok(link("volume", name))
         }
     }
+}
+
+/// Plans or begins the rollback of a project or stack.
+pub(super) async fn restore_revision(
+    visitor: &Visitor,
+    form: &Query,
+    is_dry_run: bool,
+) -> Result<admin_api::RolloutPlan, ApiError> {
+    let revision: u64 = form
+        .text("target")
+        .parse()
+        .map_err(|_| ApiError::bad_parameter("invalid revision"))?;
+    let target = format!(
+        "{}/{}/rollback",
+        admin_api::PROJECTS,
+        escaped(form.text("name"))
+    );
+    visitor
+        .post(
+            &target,
+            &json!({"Revision": revision, "DryRun": is_dry_run}),
+        )
+        .await
+}
+
+/// Rolls a service back, unless the target is no longer the one that the visitor has seen.
+async fn roll_back(visitor: &Visitor, name: &str, seen: &str) -> Next {
+    if !seen.is_empty() && seen != revisions::rollback_target(&*find_service(visitor, name)?) {
+        return Err(ApiError::conflict(
+            "the service has changed meanwhile: review its rollback again",
+        ));
+    }
+    update_service(visitor, name, "&rollback=previous", |_| ()).await
 }
 
 async fn create(visitor: &Visitor, form: &Query) -> Next {

@@ -20,7 +20,8 @@ use tokio::runtime::Handle;
 use tokio::time::timeout_at;
 
 use super::screens::Gathered;
-use super::visitor::{Visitor, escaped};
+use super::visitor::Visitor;
+use crate::server::internal_client::escaped;
 
 /// Maximum number of archive bytes to read.
 const ARCHIVE_BYTES: usize = 256 << 20;

@@ -7,7 +7,7 @@
 //! | `live.rs` | streams updates to open pages |
 //! | `actions.rs` | executes forms |
 //! | `team.rs` | authenticates browsers on the team listener |
-//! | `visitor.rs` | calls the API on a visitor's behalf |
+//! | `visitor.rs` | checks a visitor's role |
 //!
 //! **Invariant**: the dashboard changes the cluster only through the API, like any other client.
 
@@ -42,6 +42,7 @@ use crate::Proxy;
 use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 use crate::server::cross_origin::Transport;
+use crate::server::internal_client::InternalClient;
 use visitor::Visitor;
 
 /// Maximum form size, in bytes.
@@ -64,8 +65,10 @@ pub(super) async fn respond(
     role: Role,
 ) -> Reply {
     let visitor = Visitor {
-        proxy: Arc::clone(proxy),
-        peer,
+        client: InternalClient {
+            proxy: Arc::clone(proxy),
+            peer,
+        },
         role,
     };
     let outcome = Box::pin(route(&visitor, request)).await;

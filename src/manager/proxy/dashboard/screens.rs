@@ -10,7 +10,7 @@ use api_compat::protocol::query::Query;
 use flotilla_dashboard::create::Form;
 use flotilla_dashboard::node::AddNode;
 use flotilla_dashboard::project::Project;
-use flotilla_dashboard::{NewWorkload, Page, Role, Search, history, lists};
+use flotilla_dashboard::{NewWorkload, Page, Role, Search, history, lists, revisions};
 use flotilla_engine::Used;
 use flotilla_model::admin_api::{self, Plan, VolumeStatus};
 use flotilla_model::inventory::Container;
@@ -24,8 +24,9 @@ use serde_json::{Value, json};
 
 use super::graphs::with_graphs;
 use super::last_lines::{last_kept_lines, last_lines};
-use super::visitor::{Visitor, escaped};
+use super::visitor::Visitor;
 use super::{files, logs, problems};
+use crate::server::internal_client::escaped;
 
 /// A page, or the error to display.
 pub(super) type Gathered = Result<Page, ApiError>;
@@ -62,6 +63,20 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
                 .proxy
                 .manager
                 .view(|view| flotilla_dashboard::service::failed_tasks(view, &service)))
+        }
+        "roll-back" => {
+            visitor.needs(Role::Operate)?;
+            Ok(revisions::service_rollback(
+                &*find_service(visitor, name)?,
+                role,
+            ))
+        }
+        "restore-revision" => {
+            visitor.needs(Role::Operate)?;
+            Ok(revisions::project_rollback(
+                name,
+                &super::actions::restore_revision(visitor, query, true).await?,
+            ))
         }
         "volume" => volume(visitor, name).await,
         "waiting" => Ok(flotilla_dashboard::waiting::page(

@@ -6,6 +6,7 @@ pub(crate) mod body_drain;
 pub(crate) mod cross_origin;
 mod dispatch;
 pub(crate) mod http2;
+pub(crate) mod internal_client;
 pub(crate) mod linger;
 pub(crate) mod listener;
 pub(crate) mod local_node;
