@@ -93,6 +93,8 @@ impl Assembly {
         tasks.spawn_until_stopped(info_span!("service events"), events);
         let sockets = flotilla_proxy::serve_scoped_sockets(Arc::clone(&proxy), tasks.stopping());
         tasks.spawn_until_stopped(info_span!("scoped sockets"), sockets);
+        let rollbacks = flotilla_proxy::roll_back_projects(Arc::clone(&proxy), tasks.clone());
+        tasks.spawn_until_stopped(info_span!("rollbacks"), rollbacks);
         proxy
     }
 

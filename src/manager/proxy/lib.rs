@@ -10,6 +10,7 @@
 //! | `admin` | handlers for `/flotilla/v1` and `/metrics` |
 //! | `files` | uploads, and the files of local clients |
 //! | `dashboard` | handlers for the web dashboard |
+//! | `rollbacks` | rolls Compose projects back, with the requests that Compose would send |
 //! | `forward` | forwards requests to engines and builds responses |
 //!
 //! Handlers respond from the replicated state and the inventory, or forward the request to the engine that has the
@@ -26,6 +27,7 @@ mod docker;
 mod failover;
 mod files;
 mod forward;
+mod rollbacks;
 mod server;
 
 use std::path::PathBuf;
@@ -48,6 +50,7 @@ use crate::forward::reply::Outcome;
 pub use audit::{AuditLog, keep_audit_log};
 pub use dashboard::team::Team;
 pub use docker::swarm::publish_swarm_events;
+pub use rollbacks::roll_back_projects;
 pub use server::admitted::close_revoked_connections;
 pub use server::listener::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
 pub use server::local_node::serve_local_node;

@@ -46,6 +46,7 @@ pub(crate) use action::{Action, fields_as_text};
 pub(crate) use containers::{check_hijack, container_reference, own_reference};
 pub(crate) use errors::error_for;
 pub(crate) use events::{Audience, record_last_owners};
+pub(crate) use swarm::validate_spec;
 
 /// Maximum size of a response from which something is hidden.
 const RESPONSE_MAX_BYTES: usize = 512 << 20;

@@ -57,7 +57,7 @@ pub(super) async fn service(
     }
 }
 
-async fn validate_spec(
+pub(crate) async fn validate_spec(
     proxy: &Proxy,
     team: &Team,
     before: Option<&Service>,

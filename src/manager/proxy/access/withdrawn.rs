@@ -62,7 +62,7 @@ pub(super) async fn check(
 }
 
 /// Like [`check`], for a container that a team's reference was resolved to.
-pub(super) async fn check_one(proxy: &Proxy, team: &Team, id: &str) -> Result<(), ApiError> {
+pub(crate) async fn check_one(proxy: &Proxy, team: &Team, id: &str) -> Result<(), ApiError> {
     let (_, container) = proxy.container(id)?;
     check(proxy, team, vec![container.id]).await
 }

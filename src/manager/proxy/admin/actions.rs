@@ -3,11 +3,11 @@
 use api_compat::protocol::route::Operation::{ConfigInspect, NodeInspect, SecretInspect};
 use api_compat::swarm::file_spec::Kind;
 use flotilla_planner::access::roles::Permission::{
-    Administer, Deploy, Discover, Drain, View, ViewCluster,
+    Administer, Deploy, Discover, Drain, Operate, View, ViewCluster,
 };
 use http::Method;
 
-use super::routes::{Operation as O, Protection as P, lookup};
+use super::routes::{Operation as O, Project, Protection as P, lookup};
 use crate::access::Action;
 
 const TEAM_FIELDS: &[&str] = &[
@@ -55,6 +55,11 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
         O::Rotate(Kind::Config, name) => {
             Action::change("config.rotate", Deploy, name).resolved_like(ConfigInspect)
         }
+        O::Project(name, Project::RollBack) => {
+            Action::change("project.rollback", Operate, name).detailing(&["Revision", "DryRun"])
+        }
+        O::Project(name, _) => Action::read("project.history", View, name),
+        O::DeployStack(name) => Action::change("stack.deploy", Deploy, name).detailing(&["DryRun"]),
         O::Audit => Action::read("audit.read", Administer, none),
         // An error may name any object.
         O::BackgroundTasks => Action::read("background_task.list", Administer, none),

@@ -17,11 +17,13 @@ mod monitoring;
 mod move_status;
 mod networks;
 mod owners;
+mod projects;
 mod protection;
 mod render;
 mod requests;
 mod rotation;
 mod routes;
+mod stacks;
 mod teams;
 mod users;
 mod validity;
@@ -89,9 +91,13 @@ pub(super) async fn respond(
         Ok((query, body)) => {
             // A change runs to completion even if the client disconnects.
             let proxy = Arc::clone(proxy);
+            let report = crate::files::report(request.headers());
             let work = async move {
                 match operation {
                     Operation::Backup => backup::send(&proxy, transport).await,
+                    Operation::DeployStack(name) => {
+                        Box::pin(stacks::deploy(&proxy, name, &body, report?, caller)).await
+                    }
                     operation => perform(&proxy, operation, &query, &body, caller).await,
                 }
             };
@@ -233,7 +239,10 @@ async fn perform(
         Operation::Audit => Box::pin(crate::audit::read_all(proxy, query)).await,
         Operation::Networks => networks::check_all(proxy, query).await,
         Operation::Network(network) => networks::check(proxy, &network, query).await,
-        Operation::Backup => Err(ApiError::page_not_found()),
+        Operation::Project(name, operation) => {
+            Box::pin(projects::perform(proxy, &name, operation, body, caller)).await
+        }
+        Operation::Backup | Operation::DeployStack(_) => Err(ApiError::page_not_found()),
         Operation::Managers => managers::list(proxy),
         Operation::JoinToken => {
             managers::token(proxy, crate::admin::requests::read_json(body)?, caller).await

@@ -33,6 +33,8 @@ pub(super) enum Operation {
     StopVolumeMove(String),
     Protection(Protection),
     Rotate(Kind, String),
+    Project(String, Project),
+    DeployStack(String),
     Certificates,
     Sign,
     Revoke(String),
@@ -75,6 +77,16 @@ pub(super) enum Protection {
     ForgetRepository,
 }
 
+/// The requests about a Compose project or a stack. The text is the ID of a container or of a rollout.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Project {
+    Revisions,
+    Replaced,
+    Log(String),
+    RollBack,
+    Rollout(String),
+}
+
 /// Maps a method and a path to an operation.
 pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
     let name = |text: &str| percent_decode_str(text).decode_utf8().ok().map(Into::into);
@@ -113,6 +125,19 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             ("DELETE", ["", team]) => name(team).map(Operation::RemoveTeam),
             _ => None,
         };
+    }
+    if let Some(rest) = path.strip_prefix(admin_api::PROJECTS) {
+        let (project, rest) = rest.strip_prefix('/')?.split_once('/')?;
+        let operation = match (method.as_str(), &*rest.split('/').collect::<Vec<_>>()) {
+            ("GET", ["revisions"]) => Project::Revisions,
+            ("GET", ["logs"]) => Project::Replaced,
+            ("GET", ["logs", container]) => Project::Log(name(container)?),
+            ("POST", ["rollback"]) => Project::RollBack,
+            ("GET", ["rollouts", id]) => Project::Rollout(name(id)?),
+            ("POST", ["deploy"]) => return name(project).map(Operation::DeployStack),
+            _ => return None,
+        };
+        return Some(Operation::Project(name(project)?, operation));
     }
     if let Some(rest) = path.strip_prefix(admin_api::USERS) {
         return match (method.as_str(), &*rest.split('/').collect::<Vec<_>>()) {

@@ -12,6 +12,7 @@ use flotilla_planner::access::{ingress, ownership};
 use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
 };
+use flotilla_planner::revisions::compose::member_of_project;
 use flotilla_planner::scheduler::{self, CreateInput, Unplaceable};
 use flotilla_planner::sockets;
 use flotilla_transport::full;
@@ -70,8 +71,18 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     };
     let containers = &proxy.manager.containers;
     let report = crate::files::report(exchange.headers())?;
+    let member = member_of_project(wanted, team);
+    if let Some((project, service)) = &member {
+        proxy.manager.projects.before_change(project, service).await;
+    }
     let created = containers.create_with_binds(input, report.as_ref(), &mut warnings);
     let created = created.await.map_err(from_manager)?;
+    if let Some((project, service)) = &member {
+        proxy
+            .manager
+            .projects
+            .after_change(project, service, &exchange.peer.caller);
+    }
     let mut reply = reply::pass_through(created.reply.clone());
     warnings.extend(created.warning.clone());
     let ineffective = proxy

@@ -342,6 +342,12 @@ async fn remove(
         .check_no_move_needs(&container)
         .await
         .map_err(from_manager)?;
+    if proxy
+        .manager
+        .view(|view| flotilla_planner::revisions::compose::has_successor(view, &container))
+    {
+        proxy.manager.core.keep_replaced_log(&container).await;
+    }
     let can_wait = exchange.query()?.bool("force") && container.request.is_some();
     if can_wait && !host.is_up() {
         return remove_later(proxy, &host, &container, &caller).await;

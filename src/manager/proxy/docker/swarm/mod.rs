@@ -19,7 +19,7 @@ mod missing_networks;
 mod network_removal;
 mod nodes;
 mod render;
-mod services;
+pub(crate) mod services;
 mod state_diff;
 
 use api_compat::protocol::error::ApiError;

@@ -1,9 +1,11 @@
 //! Creates, changes and removes services.
 
+use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::{normalize, stored_spec};
-use flotilla_model::ServiceId;
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{Caller, ServiceId};
 use flotilla_planner::access::ownership;
 use flotilla_planner::requests::services::spec_change::ServiceUpdate;
 use flotilla_planner::requests::volumes::ignored_options;
@@ -31,7 +33,23 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let (spec, not_pinned) = pinned(proxy, spec, &mut exchange).await?;
     let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
     let services = &proxy.manager.services;
-    let created = services.create_service(spec, auth, request, &exchange.peer.caller);
+    let caller = &exchange.peer.caller;
+    let member = stored_spec::label(&spec, labels::STACK).and_then(|name| {
+        Some((
+            ProjectKey {
+                name,
+                is_stack: true,
+                team: caller.team.clone(),
+            },
+            ServiceSpec::parse(&spec).ok()?.name,
+        ))
+    });
+    let created = recorded(
+        proxy,
+        member,
+        caller,
+        services.create_service(spec, auth, request, caller),
+    );
     let id = created.await.map_err(from_manager)?;
     let warnings = warnings(proxy, id, not_pinned.into_iter().chain(of_binds).collect()).await;
     let body = serde_json::json!({"ID": id, "Warnings": warnings});
@@ -70,7 +88,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
     let services = &proxy.manager.services;
     let updated = services.update_service(id, version, update, request, caller);
-    let updated = updated.await;
+    let updated = recorded(proxy, member_of_stack(proxy, id), caller, updated).await;
     let service = proxy.manager.cluster().service(id).cloned();
     let matches_request = service
         .zip(requested)
@@ -122,7 +140,11 @@ impl Rollback {
 }
 
 /// Adds the warnings about the ports and sockets of a changed service.
-async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Vec<String> {
+pub(crate) async fn warnings(
+    proxy: &Proxy,
+    id: ServiceId,
+    mut warnings: Vec<String>,
+) -> Vec<String> {
     let service = proxy.manager.cluster().service(id).cloned();
     if let Some(service) = service {
         warnings.extend(proxy.entry.service_warnings(&service).await);
@@ -165,8 +187,36 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let id = id_of(proxy, exchange.name())?;
     let services = &proxy.manager.services;
     let removed = services.remove_service(id, &exchange.peer.caller);
-    removed.await.map_err(from_manager)?;
+    recorded(
+        proxy,
+        member_of_stack(proxy, id),
+        &exchange.peer.caller,
+        removed,
+    )
+    .await
+    .map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
+}
+
+/// Carries out the change of a service. If it is the `member` of a stack, the change becomes part of a revision.
+async fn recorded<T, E>(
+    proxy: &Proxy,
+    member: Option<(ProjectKey, String)>,
+    caller: &Caller,
+    change: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let (Some((stack, service)), projects) = (member, &proxy.manager.projects) else {
+        return change.await;
+    };
+    projects.before_change(&stack, &service).await;
+    change
+        .await
+        .inspect(|_| projects.after_change(&stack, &service, caller))
+}
+
+fn member_of_stack(proxy: &Proxy, id: ServiceId) -> Option<(ProjectKey, String)> {
+    let service = proxy.manager.cluster().service(id).cloned()?;
+    Some((service.stack()?, service.name.clone()))
 }
 
 fn id_of(proxy: &Proxy, reference: &str) -> Result<ServiceId, ApiError> {
@@ -198,14 +248,14 @@ async fn changed_spec_in(
     Ok((text, warnings))
 }
 
-fn with_network_ids(proxy: &Proxy, text: &str) -> Result<String, ApiError> {
+pub(crate) fn with_network_ids(proxy: &Proxy, text: &str) -> Result<String, ApiError> {
     proxy
         .manager
         .view(|view| stored_spec::with_network_ids(text, |network| find_for_service(view, network)))
 }
 
 /// Parses the spec in the body. Rejects ports that the ingress cannot serve.
-async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiError> {
+pub(crate) async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiError> {
     let body = exchange.read_json().await?;
     let text = String::from_utf8(body.to_vec())
         .map_err(|_| ApiError::bad_parameter("invalid JSON: it is not UTF-8"))?;

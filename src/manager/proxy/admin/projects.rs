@@ -1,0 +1,160 @@
+//! The history of a Compose project or a stack, its rollback, and the state of its rollouts.
+
+use api_compat::protocol::error::ApiError;
+use bytes::Bytes;
+use flotilla_model::admin_api::{
+    ProjectRevision, ReplacedContainer, RollbackRequest, RolloutStatus,
+};
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{Caller, RequestId};
+use flotilla_planner::revisions;
+use flotilla_planner::rollouts::progress;
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_state::projects::Rollout;
+
+use super::requests::read_json;
+use super::routes::Project;
+use crate::Proxy;
+use crate::access::error_for;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+const DEFAULT_TIMEOUT_SECONDS: u32 = 300;
+
+pub(super) async fn perform(
+    proxy: &Proxy,
+    name: &str,
+    operation: Project,
+    body: &Bytes,
+    caller: Caller,
+) -> Outcome {
+    let manager = &proxy.manager;
+    match operation {
+        Project::Rollout(id) => {
+            let status = id
+                .parse()
+                .ok()
+                .and_then(|id| manager.view(|view| status(view, name, id, &caller)));
+            reply::ok_json(
+                &status.ok_or_else(|| ApiError::not_found(format!("No such rollout: {id}")))?,
+            )
+        }
+        Project::Revisions => {
+            let project = find(proxy, name, &caller).await?;
+            manager
+                .projects
+                .record(&project)
+                .await
+                .map_err(from_manager)?;
+            reply::ok_json(&Vec::from_iter(
+                manager
+                    .cluster()
+                    .revisions(&project)
+                    .iter()
+                    .map(ProjectRevision::from),
+            ))
+        }
+        Project::Replaced => {
+            let (project, cluster) = (find(proxy, name, &caller).await?, manager.cluster());
+            let own = cluster.kept_logs().filter(|log| log.project == project);
+            reply::ok_json(&Vec::from_iter(own.map(|log| ReplacedContainer {
+                id: log.container.to_string(),
+                name: log.name.clone(),
+                service: log.service.clone(),
+                removed_at: log.at,
+            })))
+        }
+        Project::Log(id) => {
+            let project = find(proxy, name, &caller).await?;
+            let found = manager
+                .cluster()
+                .kept_logs()
+                .find(|log| log.project == project && log.container.to_string() == id)
+                .cloned();
+            let log = found
+                .ok_or_else(|| ApiError::not_found(format!("no log of container {id} is kept")))?;
+            let text = manager
+                .core
+                .history_data(log.text)
+                .await
+                .map_err(from_manager)?;
+            reply::ok_json(&Vec::from_iter(String::from_utf8_lossy(&text).lines()))
+        }
+        Project::RollBack => {
+            let (request, project): (RollbackRequest, _) =
+                (read_json(body)?, find(proxy, name, &caller).await?);
+            let rollout = new_rollout(&caller, request.revision, request.timeout_seconds)?;
+            let plan = manager
+                .projects
+                .roll_back(&project, rollout, request.dry_run)
+                .await;
+            reply::ok_json(&plan.map_err(|error| error_for(proxy, &caller, error))?)
+        }
+    }
+}
+
+pub(super) fn new_rollout(
+    caller: &Caller,
+    restores: Option<u64>,
+    timeout_seconds: Option<u32>,
+) -> Result<Rollout, ApiError> {
+    let timeout_seconds = timeout_seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS);
+    if !(10..=86_400).contains(&timeout_seconds) {
+        return Err(ApiError::bad_parameter(
+            "the timeout must be from 10 seconds to 24 hours",
+        ));
+    }
+    Ok(Rollout::new(
+        RequestId::from_bytes(clock::random_bytes()),
+        caller.clone(),
+        restores,
+        timeout_seconds,
+    ))
+}
+
+async fn find(proxy: &Proxy, name: &str, caller: &Caller) -> Result<ProjectKey, ApiError> {
+    if proxy.manager.cluster().policy().keep_revisions.is_none() {
+        return Err(ApiError::conflict(
+            "this cluster keeps no revisions: run `flotilla settings keep-revisions=10`",
+        ));
+    }
+    proxy.fleet.until_listed().await;
+    proxy
+        .manager
+        .view(|view| revisions::find(view, caller, name))
+}
+
+/// Finds a rollout by its ID, because a stack whose first deploy has failed has no services by which to find it.
+fn status(
+    view: &View<'_>,
+    reference: &str,
+    id: RequestId,
+    caller: &Caller,
+) -> Option<RolloutStatus> {
+    let name = reference.rsplit('/').next()?;
+    let is_visible =
+        |project: &ProjectKey| project.name == name && caller.sees(project.team.as_ref());
+    if let Some((_, rollout)) = view
+        .cluster
+        .rollouts()
+        .find(|(project, rollout)| rollout.id == id && is_visible(project))
+    {
+        return Some(RolloutStatus {
+            done: false,
+            error: rollout.failure.clone(),
+            services: progress::describe(view, rollout),
+        });
+    }
+    let histories = view
+        .cluster
+        .histories_named(name)
+        .filter(|(project, _)| is_visible(project));
+    let (_, error) = histories
+        .flat_map(|(_, history)| &history.outcomes)
+        .find(|(ended, _)| *ended == id)?;
+    Some(RolloutStatus {
+        done: true,
+        error: error.clone(),
+        ..RolloutStatus::default()
+    })
+}

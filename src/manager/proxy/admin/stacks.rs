@@ -1,0 +1,231 @@
+//! Validates the deploy of a whole stack.
+//!
+//! **Invariant**: each spec passes the checks of a request for that service alone.
+
+use std::collections::BTreeSet;
+
+use api_compat::ApiVersion;
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::{self, Lookup};
+use api_compat::swarm::file_spec::{FileSpec, Kind};
+use api_compat::swarm::service_spec::ServiceSpec;
+use api_compat::swarm::stored_spec;
+use bytes::Bytes;
+use flotilla_control::StackRequest;
+use flotilla_model::admin_api::StackDeploy;
+use flotilla_model::files::Report;
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{Caller, RequestId};
+use flotilla_planner::access::{objects, projects};
+use flotilla_planner::rollouts::stack::{TargetService, with_current_files};
+use flotilla_state::REVISIONS;
+use flotilla_transport::full;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request};
+
+use super::projects::new_rollout;
+use super::requests::read_json;
+use crate::docker::networks::lookup::find_for_service;
+use crate::docker::swarm::{REGISTRY_AUTH, services};
+use crate::failover::attempt::Attempt;
+use crate::forward::exchange::{Exchange, Peer};
+use crate::forward::reply::{self, Outcome, from_manager};
+use crate::server::cross_origin::Transport;
+use crate::{Proxy, access};
+
+/// One request to deploy a stack.
+struct Validation<'a> {
+    proxy: &'a Proxy,
+    stack: &'a ProjectKey,
+    caller: &'a Caller,
+    id: RequestId,
+    is_dry_run: bool,
+}
+
+/// Plans a deploy, and begins it unless it is a dry run.
+pub(super) async fn deploy(
+    proxy: &Proxy,
+    name: String,
+    body: &Bytes,
+    report: Option<Report>,
+    caller: Caller,
+) -> Outcome {
+    let (request, manager): (StackDeploy, _) = (read_json(body)?, &proxy.manager);
+    if manager.cluster().feature_level() < REVISIONS {
+        return Err(ApiError::conflict(
+            "an older manager cannot deploy a stack as a whole: upgrade all managers first",
+        ));
+    }
+    let stack = ProjectKey {
+        name,
+        is_stack: true,
+        team: caller.team.clone(),
+    };
+    let rollout = new_rollout(&caller, None, request.timeout_seconds)?;
+    let mut specs = Vec::from_iter(
+        request
+            .services
+            .iter()
+            .map(|service| service.spec.to_string()),
+    );
+    let names = service_names(&stack, &specs)?;
+    let resolved = manager
+        .containers
+        .resolve_service_binds(&mut specs, report.as_ref(), &caller);
+    let mut warnings = resolved.await.map_err(from_manager)?;
+
+    let validation = Validation {
+        proxy,
+        stack: &stack,
+        caller: &caller,
+        id: rollout.id,
+        is_dry_run: request.dry_run,
+    };
+    let mut validated = StackRequest {
+        files: validation.files(&request)?,
+        ..StackRequest::default()
+    };
+    for ((name, spec), service) in names.iter().zip(&specs).zip(request.services) {
+        let named = |error: ApiError| ApiError {
+            message: format!("service {name}: {}", error.message),
+            ..error
+        };
+        validated.target.services.push(
+            validation
+                .service(name, spec, service.registry_auth)
+                .await
+                .map_err(named)?,
+        );
+    }
+    for id in &request.remove {
+        validated.target.obsolete.insert(
+            id.parse()
+                .map_err(|_| ApiError::bad_parameter(format!("invalid service ID: {id:.80}")))?,
+        );
+    }
+    let plan = manager
+        .projects
+        .deploy_stack(&stack, validated, rollout, request.dry_run)
+        .await;
+    let mut plan = plan.map_err(|error| access::error_for(proxy, &caller, error))?;
+    let cluster = manager.cluster();
+    for name in &names {
+        if let Some(service) = cluster.service_named(name).filter(|_| !request.dry_run) {
+            warnings = services::warnings(proxy, service.id, warnings).await;
+        }
+    }
+    plan.warnings = warnings;
+    reply::ok_json(&plan)
+}
+
+/// Fails unless the specs are those of distinct services of the stack.
+fn service_names(stack: &ProjectKey, specs: &[String]) -> Result<Vec<String>, ApiError> {
+    let mut seen = BTreeSet::new();
+    let name_in = |text: &String| {
+        let (spec, prefix) = (ServiceSpec::parse(text)?, format!("{}_", stack.name));
+        if spec.name.starts_with(&prefix)
+            && spec.labels.get(labels::STACK) == Some(&stack.name)
+            && seen.insert(spec.name.clone())
+        {
+            return Ok(spec.name);
+        }
+        Err(ApiError::bad_parameter(format!(
+            "each service needs the label {}={:.80}, and its own name that begins with {prefix:.80}",
+            labels::STACK,
+            stack.name
+        )))
+    };
+    specs.iter().map(name_in).collect()
+}
+
+impl Validation<'_> {
+    fn files(&self, request: &StackDeploy) -> Result<Vec<(Kind, FileSpec)>, ApiError> {
+        let (team, mut all) = (access::team_of(self.proxy, self.caller)?, Vec::new());
+        for (kind, specs) in [
+            (Kind::Secret, &request.secrets),
+            (Kind::Config, &request.configs),
+        ] {
+            for text in specs.iter().map(ToString::to_string) {
+                if let Some(team) = &team {
+                    objects::check_file(team, kind, text.as_bytes())?;
+                }
+                all.push((kind, FileSpec::parse(kind, &text)?));
+            }
+        }
+        // A stack file may declare one object under several keys.
+        let mut seen = BTreeSet::new();
+        all.retain(|(kind, spec)| seen.insert((*kind, spec.name.clone())));
+        Ok(all)
+    }
+
+    async fn service(
+        &self,
+        name: &str,
+        spec: &str,
+        registry_auth: Option<String>,
+    ) -> Result<TargetService, ApiError> {
+        let (proxy, cluster) = (self.proxy, self.proxy.manager.cluster());
+        let (mut spec, mut pending) = with_current_files(&cluster, self.stack, spec)?;
+        if self.is_dry_run {
+            let mut missing = stored_spec::networks(&spec);
+            missing.retain(|network| {
+                proxy
+                    .manager
+                    .view(|view| find_for_service(view, network).is_err())
+            });
+            spec = stored_spec::without_networks(&spec, &missing)?;
+            pending.extend(missing.iter().map(|network| format!("network {network}")));
+        } else if let Some(file) = pending.first() {
+            return Err(ApiError::not_found(format!("{file} not found")));
+        }
+        let mut exchange = self.create_request(&spec, registry_auth.as_deref())?;
+        if let Some(team) = access::team_of(proxy, self.caller)? {
+            let before = cluster
+                .service_named(name)
+                .filter(|service| service.team == self.stack.team);
+            access::validate_spec(proxy, &team, before.map(AsRef::as_ref), &mut exchange).await?;
+        } else {
+            proxy
+                .manager
+                .view(|view| projects::check_for_admin(view, spec.as_bytes()))?;
+        }
+        let spec =
+            services::with_network_ids(proxy, &services::spec_in(proxy, &mut exchange).await?)?;
+        Ok(TargetService {
+            spec,
+            registry_auth,
+            pending,
+        })
+    }
+
+    /// Returns the request that would create a service.
+    fn create_request(
+        &self,
+        spec: &str,
+        registry_auth: Option<&str>,
+    ) -> Result<Exchange, ApiError> {
+        const PATH: &str = "/services/create";
+        let Lookup::Found(route) = route::lookup(&Method::POST, PATH, None) else {
+            return Err(ApiError::page_not_found());
+        };
+        let mut request = Request::post(PATH).header(CONTENT_TYPE, "application/json");
+        if let Some(auth) = registry_auth {
+            request = request.header(REGISTRY_AUTH, auth);
+        }
+        Ok(Exchange {
+            request: request
+                .body(full(spec.to_owned()))
+                .map_err(|_| ApiError::bad_parameter("invalid registry credentials"))?,
+            route,
+            version: ApiVersion::MAX,
+            peer: Peer::new(
+                self.caller.clone(),
+                self.caller.identity.clone(),
+                Transport::Unix,
+            ),
+            max_body: self.proxy.settings.max_body,
+            attempt: Attempt::first(self.id),
+        })
+    }
+}
