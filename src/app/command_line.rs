@@ -2,9 +2,9 @@
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use flotilla_cli::{
-    Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, ImportSwarm,
-    Manager, Network, Node, Owner, Plan, Rebalance, RotateKeys, Settings, StoredFiles, Team, User,
-    Volume,
+    Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, History,
+    ImportSwarm, Manager, Network, Node, Owner, Plan, Rebalance, Rollback, RotateKeys, Settings,
+    Stack, StoredFiles, Team, User, Volume,
 };
 use flotilla_model::admin_api::Build;
 
@@ -48,6 +48,12 @@ pub(crate) enum Command {
     Connect(Connect),
     /// Open the dashboard in a browser, or create a sign-in link
     Dashboard(Dashboard),
+    /// List the revisions of a Compose project or a stack
+    History(History),
+    /// Restore an earlier revision of a Compose project or a stack
+    Rollback(Rollback),
+    /// Deploy a stack as a whole
+    Stack(Stack),
     /// List the active alerts
     Alerts(Alerts),
     /// Remove unused images from nodes whose disks are filling up

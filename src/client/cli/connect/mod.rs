@@ -32,8 +32,9 @@ use crate::address::{self, Address, Origin, Target, docker_config_dir};
 use crate::{Base, Environment, directory, docker_contexts};
 use context::{Context, Saved};
 pub(crate) use managers::Managers;
-use platform::Listener;
+pub(crate) use platform::Listener;
 use roster::Endpoints;
+pub(crate) use server::error_response;
 
 /// The arguments of `flotilla connect`.
 #[derive(Debug, Args)]

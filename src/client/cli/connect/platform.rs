@@ -14,14 +14,14 @@ use tokio::signal::unix::{SignalKind, signal};
 const BACKLOG: u32 = 1024;
 
 /// A socket that only its owner can use. Dropping it removes the file.
-pub(super) struct Listener {
+pub(crate) struct Listener {
     listener: UnixListener,
     path: PathBuf,
 }
 
 impl Listener {
     /// Listens at `path`. Replaces a stale socket, but no other file.
-    pub(super) async fn bind(path: &Path) -> io::Result<Self> {
+    pub(crate) async fn bind(path: &Path) -> io::Result<Self> {
         if let Some(parent) = path.parent() {
             DirBuilder::new()
                 .recursive(true)
@@ -45,7 +45,7 @@ impl Listener {
     }
 
     /// Waits for the next client.
-    pub(super) async fn accept(&self) -> io::Result<Connection> {
+    pub(crate) async fn accept(&self) -> io::Result<Connection> {
         Ok(Box::new(self.listener.accept().await?.0))
     }
 }

@@ -49,7 +49,7 @@ async fn handle(request: Request<Body>, managers: &Managers) -> Response<Body> {
 }
 
 /// Renders an error as an engine does.
-pub(super) fn error_response(error: &ApiError) -> Response<Body> {
+pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
     let mut response = Response::new(full(error.json_body()));
     *response.status_mut() = error.status;
     response

@@ -155,7 +155,7 @@ fn write(wanted: &Wanted, base: &Manifest, manifest: &Manifest, frames: Frames) 
     Ok(total)
 }
 
-pub(super) async fn call(
+pub(crate) async fn call(
     managers: &Managers,
     method: Method,
     path: &str,
