@@ -67,12 +67,14 @@ const BACKUPS: Rules = &[
     ),
 ];
 const BIND_MOUNTS: Rules = &[(
-    "files ls",
+    "files push",
     After(
-        "mkdir data; touch data/file; echo 'services: {app: {image: my/writer, volumes: [./data:/data]}}' >compose.yaml
+        "mkdir data jobs; touch data/file jobs/file
+         echo 'services: {app: {image: my/writer, volumes: [./data:/data, ./jobs:/jobs]}}' >compose.yaml
          timeout 100 flotilla connect unix:///tmp/flotilla.sock >connect.log 2>&1 &
          trap \"kill $!\" EXIT; until grep -q 'context use' connect.log; do kill -0 $!; sleep 0.2; done
-         docker --context flotilla compose up -d",
+         docker --context flotilla compose up -d
+         docker compose exec -T app touch /jobs/cache; echo edited >jobs/file",
     ),
 )];
 const CONTAINERS: Rules = &[
@@ -153,6 +155,13 @@ const OPERATIONS: Rules = &[
     ("flotilla restore", After("rm -r /var/lib/flotilla")),
     ("2027-01-31", Means("$(date +%F)")),
 ];
+const ROLLBACKS: Rules = &[(
+    "flotilla history",
+    After(
+        "echo 'services: {web: {image: nginx}}' >compose.yaml; docker compose -p shop up -d
+         echo 'services: {web: {image: nginx, environment: [COLOUR=green]}}' >compose.yaml; docker compose -p shop up -d",
+    ),
+)];
 const SCHEDULING: Rules = &[("explain", After("docker run -d --name web nginx"))];
 const SECURITY: Rules = &[(
     "team=shop",
@@ -171,6 +180,10 @@ const SERVICES: Rules = &[
     ),
     ("import-swarm", Elsewhere("it needs a swarm; see the suite services")),
 ];
+const STACKS: Rules = &[(
+    "stack deploy",
+    After("docker swarm init; mkdir site; echo hello >site/index.html"),
+)];
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
@@ -185,8 +198,10 @@ pub(super) fn cases() -> Vec<Case> {
         page!("monitoring", "monitoring", "", MONITORING),
         page!("networking", "networking", "", NETWORKING),
         page!("operations", "operations", TLS, OPERATIONS),
+        page!("rollbacks", "rollbacks", "", ROLLBACKS),
         page!("scheduling", "scheduling", "", SCHEDULING),
         page!("security", "security", "", SECURITY),
         page!("services", "services", "", SERVICES),
+        page!("stacks", "stacks", "", STACKS),
     ]
 }
