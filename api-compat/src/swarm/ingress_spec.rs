@@ -57,7 +57,7 @@ enum HttpPorts {
 }
 
 /// A host and a path prefix.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Route {
     /// A name in lower-case ASCII (Punycode), which may begin with `*.`. Empty for all hosts.
     pub host: String,

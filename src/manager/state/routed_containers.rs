@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use api_compat::swarm::ingress_spec::Route;
 use flotilla_model::{
     AdoptedIngress, ContainerIngress, Placement, Protocol, RequestId, ServiceId, ServicePort,
     TeamName,
@@ -21,6 +22,8 @@ const FIRST_REQUEST: RequestId = RequestId::from_bytes([0; 16]);
 pub(super) struct RoutedContainers {
     by_group: OrdSet<(ServiceId, RequestId)>,
     by_port: OrdSet<((Protocol, u16), ServiceId, RequestId)>,
+    /// By TCP port and route.
+    by_route: OrdSet<((u16, Route), RequestId)>,
 }
 
 impl Cluster {
@@ -47,6 +50,39 @@ impl Cluster {
         let from = self.index.routed.by_port.range(first..);
         from.take_while(move |(other, ..)| *other == port)
             .filter_map(|(_, group, request)| Some((*group, self.placement(*request)?)))
+    }
+
+    /// Returns the placements of one group behind a port, other than `own`. If several groups share the port, they agree on all
+    /// but their routes, so any of them stands for all.
+    pub fn other_group_at(
+        &self,
+        protocol: Protocol,
+        number: u16,
+        own: Option<ServiceId>,
+    ) -> impl Iterator<Item = &Arc<Placement>> {
+        let mut others = self
+            .routed_at(protocol, number)
+            .filter(move |(group, _)| Some(*group) != own)
+            .peekable();
+        let first = others.peek().map(|(group, _)| *group);
+        others
+            .take_while(move |(group, _)| Some(*group) == first)
+            .map(|(_, placement)| placement)
+    }
+
+    /// Returns the placements that have a route on a TCP port.
+    pub fn with_route<'a>(
+        &'a self,
+        number: u16,
+        route: &'a Route,
+    ) -> impl Iterator<Item = &'a Arc<Placement>> {
+        let from = self
+            .index
+            .routed
+            .by_route
+            .range(((number, route.clone()), FIRST_REQUEST)..);
+        from.take_while(move |((port, other), _)| (*port, other) == (number, route))
+            .filter_map(|(_, request)| self.placement(*request))
     }
 
     /// Returns one of the placements in an ingress group.
@@ -98,9 +134,9 @@ pub(super) fn check_port(
         let held = ingress.and_then(|ingress| ingress.port(port.protocol, port.published));
         port.is_routed && held.is_some_and(|held| held.is_routed)
     };
-    let mut holders = cluster.routed_at(port.protocol, port.published);
-    match holders.find(|(group, holder)| *group != id && !shares(holder)) {
-        Some((_, holder)) => Err(Refusal::IngressTakenByContainer {
+    let mut holders = cluster.other_group_at(port.protocol, port.published, Some(id));
+    match holders.find(|holder| !shares(holder)) {
+        Some(holder) => Err(Refusal::IngressTakenByContainer {
             port: port.published,
             name: holder.name.clone(),
         }),
@@ -149,6 +185,8 @@ impl RoutedContainers {
             self.by_group.insert((group, placement.request));
             self.by_port
                 .extend(ports(placement).map(|port| (port, group, placement.request)));
+            self.by_route
+                .extend(routes(placement).map(|route| (route, placement.request)));
         }
     }
 
@@ -158,6 +196,9 @@ impl RoutedContainers {
             for port in ports(placement) {
                 self.by_port.remove(&(port, group, placement.request));
             }
+            for route in routes(placement) {
+                self.by_route.remove(&(route, placement.request));
+            }
         }
     }
 }
@@ -166,4 +207,15 @@ impl RoutedContainers {
 pub(super) fn ports(placement: &Placement) -> impl Iterator<Item = (Protocol, u16)> {
     let ports = placement.ingress.iter().flat_map(|ingress| &ingress.ports);
     ports.map(|port| (port.protocol, port.published))
+}
+
+fn routes(placement: &Placement) -> impl Iterator<Item = (u16, Route)> {
+    let all = placement
+        .ingress
+        .iter()
+        .flat_map(|ingress| ingress.spec().routes);
+    all.flat_map(|route| {
+        let numbers = ports(placement).filter(|(protocol, _)| *protocol == Protocol::Tcp);
+        numbers.map(move |(_, number)| (number, route.clone()))
+    })
 }

@@ -51,10 +51,15 @@ impl WantedRoutes<'_> {
                 let holder = describe(self.reader, service.team.as_ref(), "service", &service.name);
                 self.conflict_with(&self.held_by(service), &holder)
             });
-        let containers = cluster.routed_at(Protocol::Tcp, self.port);
-        let with_containers = containers
-            .filter(|(group, _)| Some(*group) != own_group)
-            .filter_map(|(_, other)| {
+        let same_route = self
+            .spec
+            .routes
+            .iter()
+            .flat_map(|route| cluster.with_route(self.port, route));
+        let with_containers = same_route
+            .filter(|other| other.ingress_group() != own_group)
+            .chain(cluster.other_group_at(Protocol::Tcp, self.port, own_group))
+            .filter_map(|other| {
                 let holder = describe(self.reader, other.team.as_ref(), "container", &other.name);
                 self.conflict_with(&other.ingress.as_ref()?.spec(), &holder)
             });
