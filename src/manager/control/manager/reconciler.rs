@@ -13,7 +13,7 @@ use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_
 use flotilla_planner::view::{TaskObservation, View, services};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_state::{Command, Refusal, connections};
+use flotilla_state::{Command, DeployStep, Refusal, connections};
 
 use super::Manager;
 use crate::Error;
@@ -229,6 +229,17 @@ impl Manager {
     }
 
     async fn submit(&self, term: &Term, command: Command) -> Result<Proposed, Error> {
+        if let Command::StepDeploy {
+            request,
+            step: DeployStep::Fail { reason },
+        } = &command
+        {
+            let cluster = self.core.cluster();
+            let name = cluster
+                .in_deploy(*request)
+                .map(|(_, member)| &member.replica);
+            tracing::warn!(name, reason, "rolling back a deploy");
+        }
         let place = term.log.place().await?;
         let request = RequestId::from_bytes(clock::random_bytes());
         let proposal = Proposal::new(request, Caller::manager(self.core.me), command);

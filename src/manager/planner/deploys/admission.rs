@@ -106,7 +106,9 @@ impl Scheduler {
         let why = match obstacle(view, &beside, replaced) {
             Some(why) => why,
             None => match place(&beside, Some(new.clone())) {
-                Ok(placed) => return Ok(placed),
+                Ok(placed) => {
+                    return Ok(placed.with_warning(bridge_warning(view, input, &new.service)));
+                }
                 Err(_) => "no node has the capacity for both".to_owned(),
             },
         };
@@ -144,6 +146,32 @@ fn no_rollback_warning(view: &View<'_>, input: &CreateInput<'_>) -> Option<Strin
             "{} was stopped before its update, so a failure is not rolled back",
             replaced.name
         )
+    })
+}
+
+/// Returns the warning for a service that others call in a bridge network, where the engine's DNS returns all running containers.
+/// Only the first successor gets it.
+fn bridge_warning(
+    view: &View<'_>,
+    input: &CreateInput<'_>,
+    service: &ComposeService,
+) -> Option<String> {
+    if view
+        .cluster
+        .deploy_of(service)
+        .any(|(_, member)| member.is_undecided())
+    {
+        return None;
+    }
+    let networks = view.joins(input.wanted).ids();
+    project_containers(view, service).iter().find_map(|caller| {
+        let placement = view.placement_of(caller).filter(|_| depends_on(caller, &service.name, ""))?;
+        let shared = placement.networks.iter().filter(|id| networks.contains(id));
+        let bridge = shared.filter_map(|id| view.cluster.network(*id)).find(|network| !network.is_overlay())?;
+        Some(format!(
+            "calls from {} to {} can reach a container that is starting or stopping, because {} is a bridge network: use `driver: overlay`",
+            placement.name, service.name, bridge.name
+        ))
     })
 }
 
