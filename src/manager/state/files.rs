@@ -83,6 +83,17 @@ pub(super) fn add_file(
         if cluster.removed_files.contains_key(&new.id) {
             return Ok(Change::File(new.id));
         }
+        // A revision may keep the name's former data. A rotation would give the new owner's data to the users of that.
+        let kept = rotation::file_generations(cluster, new.kind, &new.name);
+        if !kept.contains(&new.id)
+            && kept
+                .iter()
+                .filter_map(|id| cluster.file(*id))
+                .any(|file| file.team != team)
+        {
+            let (kind, name) = (new.kind, new.name);
+            return Err(Refusal::FileNameTaken { kind, name });
+        }
         add_new_file(cluster, new, team)
     })
 }
