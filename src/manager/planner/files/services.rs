@@ -3,7 +3,7 @@
 //! A spec keeps its binds as they were sent, and a label names their uploads. So other content replaces the tasks, a rollback
 //! restores the former content, and a client without the files can still change the service.
 //!
-//! **Invariant**: a client may send any label, so only uploads of the service's owner count.
+//! **Invariant**: a client may send any label, so a team's service gets only that team's uploads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +128,7 @@ pub fn mounts(cluster: &Cluster, team: Option<&TeamName>, spec: &str) -> Vec<Fil
     }
     let mount = |bind: &Bind| {
         let upload = uploads::get(cluster, *named.get(&bind.source)?)
-            .filter(|upload| upload.team.as_ref() == team)?;
+            .filter(|upload| team.is_none() || upload.team.as_ref() == team)?;
         let storage = if is_secret(bind) {
             Storage::Secret
         } else {
