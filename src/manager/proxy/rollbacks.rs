@@ -1,7 +1,7 @@
 //! Rolls Compose projects back. The leader sends itself the requests that Compose would send for the former files, so a service
 //! is replaced exactly as in an update. [`flotilla_planner::rollouts::compose`] plans them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_compat::containers::create::Body;
@@ -235,12 +235,15 @@ impl Rollback {
             self.post(*id, "start").await?;
         }
         let manager = &self.api.proxy.manager;
-        let outcome = || manager.view(|view| compose::start_outcome(view, &unstarted));
+        let (began, known) = (clock::instant(), OnceLock::new());
         self.wait(&format!("{} is not healthy", plan.change.object), || {
-            outcome().is_some()
+            let outcome = manager.view(|view| {
+                compose::start_outcome(view, plan, &unstarted, clock::instant() - began)
+            });
+            outcome.is_some_and(|outcome| known.set(outcome).is_ok())
         })
         .await?;
-        match outcome() {
+        match known.into_inner() {
             Some(Err(failure)) => Err(ApiError::conflict(manager.projects.explain(failure).await)),
             _ => Ok(()),
         }
@@ -263,8 +266,16 @@ impl Rollback {
             ),
             None => (replica.name.clone(), Value::Null),
         };
+        let team = access::team_of(proxy, caller)?;
         let bytes = proxy.manager.view(|view| {
-            compose::restored_body(view, specs, &spec.body, spec.image.as_deref(), &inspected)
+            compose::restored_body(
+                view,
+                team.as_deref(),
+                specs,
+                &spec.body,
+                spec.image.as_deref(),
+                &inspected,
+            )
         })?;
         let request = read_create(
             proxy,

@@ -218,7 +218,17 @@ impl Projects {
                     .as_ref()
                     .map(|changes| changes.author.clone())
                     .unwrap_or_default();
-                self.add_revision(project, latest, settled, author, &specs)
+                let data = serde_json::to_vec(&specs).map_err(unreadable)?;
+                if data.len() > MAX_BYTES {
+                    self.unrecorded.lock().remove(project);
+                    tracing::warn!(
+                        project = project.name,
+                        bytes = data.len(),
+                        "a project's specs are too large for a revision"
+                    );
+                    return Ok(false);
+                }
+                self.add_revision(project, latest, settled, author, &specs, &data)
                     .await?;
             }
             let mut all = self.unrecorded.lock();
@@ -269,15 +279,8 @@ impl Projects {
         mut settled: Settled,
         author: Author,
         specs: &SavedSpecs,
+        data: &[u8],
     ) -> Result<(), Error> {
-        let data = serde_json::to_vec(specs).map_err(unreadable)?;
-        if data.len() > MAX_BYTES {
-            self.unrecorded.lock().remove(project);
-            return Err(Error::Conflict(format!(
-                "{project} gets no revision, because its specs exceed {} MiB",
-                MAX_BYTES >> 20
-            )));
-        }
         let mut before = SavedSpecs::new();
         if let Some(latest) = latest {
             // A damaged revision only spoils the description of the next.
@@ -299,6 +302,6 @@ impl Projects {
                 )),
             )
         };
-        self.core.commit_history(&data, step).await
+        self.core.commit_history(data, step).await
     }
 }

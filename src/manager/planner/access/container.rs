@@ -126,16 +126,29 @@ pub fn validate(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiEr
         binds::check(team, body.to_string().as_bytes())?;
     }
     add_defaults(team, &mut body["HostConfig"]);
-    if source != Source::Task && !team.constraints.is_empty() {
-        let label = &mut body["Labels"][labels::CONSTRAINT];
-        let own = Some(text(label)).filter(|own| !own.is_empty());
-        let all: Vec<_> = own
-            .into_iter()
-            .chain(team.constraints.iter().map(String::as_str))
-            .collect();
-        *label = all.join(";").into();
+    if source != Source::Task {
+        add_constraints(team, &mut body);
     }
     Ok(body)
+}
+
+/// Adds the constraints of a team that a create body lacks.
+pub(super) fn add_constraints(team: &Team, body: &mut Value) {
+    if team.constraints.is_empty() {
+        return;
+    }
+    let label = &mut body["Labels"][labels::CONSTRAINT];
+    let own = text(label);
+    let added = team
+        .constraints
+        .iter()
+        .map(String::as_str)
+        .filter(|new| !own.split(';').any(|known| known == *new));
+    let all = Some(own)
+        .filter(|own| !own.is_empty())
+        .into_iter()
+        .chain(added);
+    *label = Vec::from_iter(all).join(";").into();
 }
 
 /// Returns the body of an update.
@@ -426,7 +439,7 @@ pub(super) fn ungranted_port(team: &Team, ports: RangeInclusive<u16>) -> Option<
     system.find(|port| !is_granted(port))
 }
 
-fn add_defaults(team: &Team, host: &mut Value) {
+pub(super) fn add_defaults(team: &Team, host: &mut Value) {
     let has_cpu_limit = int(&host["NanoCpus"]) > 0 || int(&host["CpuQuota"]) > 0;
     if team.quota.cpu_nanos > 0 && !has_cpu_limit {
         host["NanoCpus"] = team.default_limits.cpu_nanos.into();

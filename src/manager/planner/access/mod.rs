@@ -61,7 +61,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::{Grant, Team};
 
 pub use names::check_name;
-pub use references::{check_inherited_labels, check_references};
+pub use references::{check_inherited_labels, check_references, with_current_rules};
 
 /// Returns the refusal of something that no grant allows.
 pub fn admin_only(team: &Team, what: impl Display) -> ApiError {

@@ -5,7 +5,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::{Grant, Team};
 use serde_json::Value;
 
-use super::container::Source;
+use super::container::{Source, add_constraints, add_defaults};
 use super::schema::{items, members, text};
 use super::{
     admin_only, expect_grant, names, needs_grant, ownership, projects, refusal, withdrawn,
@@ -52,6 +52,22 @@ pub fn check_references(
     }
     use_network_ids(view, team, body);
     use_container_ids(view, team, &mut body["HostConfig"], source)
+}
+
+/// Prepares a body that was valid once for another create. Objects may have changed hands since, and the team's settings may be
+/// stricter.
+pub fn with_current_rules(view: &View<'_>, team: &Team, stored: &str) -> Result<String, ApiError> {
+    let mut body: Value = serde_json::from_str(stored).unwrap_or_default();
+    if !body["HostConfig"].is_object() || !body["Labels"].is_object() {
+        return Err(ApiError::conflict(
+            "the stored create request is incomplete",
+        ));
+    }
+    check_project_label(view, team, &body)?;
+    use_container_ids(view, team, &mut body["HostConfig"], Source::Client)?;
+    add_defaults(team, &mut body["HostConfig"]);
+    add_constraints(team, &mut body);
+    Ok(body.to_string())
 }
 
 /// Checks that the team may join a network with these settings.

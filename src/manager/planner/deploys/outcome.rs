@@ -16,7 +16,7 @@ use crate::reconcile::{Action, Job, Progress};
 use crate::view::View;
 
 /// How long a successor without a health check has to run.
-const TRIAL_TIME: SignedDuration = SignedDuration::from_secs(5);
+pub(crate) const TRIAL_TIME: SignedDuration = SignedDuration::from_secs(5);
 /// The size limit for the log, and for the output of a health check, in the reason for a failure.
 const MAX_OUTPUT_BYTES: usize = 2048;
 

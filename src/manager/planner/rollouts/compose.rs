@@ -3,22 +3,24 @@
 //! **Invariant**: a plan follows from the containers that exist, so an interrupted rollback is continued by planning again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::labels;
 use api_compat::extensions::original_request::Requested;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::ContainerId;
 use flotilla_model::admin_api::PlannedChange;
 use flotilla_model::files::{Bind, FileMount, Storage, edit_list, paths};
-use flotilla_model::inventory::RunState;
+use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::revision::ProjectKey;
+use flotilla_model::{ContainerId, Team};
 use flotilla_state::Object;
 use serde_json::{Value, json};
 
 use super::{Failure, check_uploads, missing_image};
-use crate::deploys::outcome::defect;
+use crate::access;
+use crate::deploys::outcome::{TRIAL_TIME, defect};
 use crate::deploys::{observed, was_stopped};
 use crate::files::stored;
 use crate::revisions::compose::{Replica, SavedReplica, unobserved};
@@ -38,7 +40,7 @@ pub struct ServicePlan {
     pub creates: Vec<(SavedReplica, Option<ContainerId>)>,
     /// The containers that the revision lacks, which are removed.
     pub surplus: Vec<ContainerId>,
-    /// The unchanged containers that are started with the new ones.
+    /// The unchanged containers that were stopped or have failed. They are started with the new ones.
     pub stopped: Vec<ContainerId>,
     /// The networks that the new containers need.
     pub networks: Vec<String>,
@@ -90,6 +92,7 @@ pub fn plan(
 /// Returns a saved create body as it has to be sent now. `replaced` is the inspect response of the container that it replaces.
 pub fn restored_body(
     view: &View<'_>,
+    team: Option<&Team>,
     target: &SavedSpecs,
     saved: &[u8],
     image_id: Option<&str>,
@@ -98,11 +101,18 @@ pub fn restored_body(
     // Compose names the containers whose namespaces or volumes it shares by their IDs.
     let mut text = String::from_utf8_lossy(saved).into_owned();
     for other in target.values().flat_map(|service| &service.replicas) {
-        if let Some(now) = view.inventory.named(&other.name).first() {
+        let own = view
+            .cluster
+            .placement_named(&other.name)
+            .filter(|placement| placement.team.as_ref() == team.map(|team| &team.name));
+        if let Some(now) = own.and_then(|placement| placement.container) {
             text = other.ids.iter().fold(text, |text, former| {
-                text.replace(&former.to_string(), &now.id.to_string())
+                text.replace(&former.to_string(), &now.to_string())
             });
         }
+    }
+    if let Some(team) = team {
+        text = access::with_current_rules(view, team, &text)?;
     }
     let current = with_anonymous_volumes(text.as_bytes(), replaced)?;
     let mut body = Body::parse(&current)?;
@@ -153,27 +163,38 @@ pub fn is_idle(view: &View<'_>, project: &ProjectKey) -> bool {
         .all(|(placement, member)| !member.is_undecided() && !view.is_up(placement.node))
 }
 
-/// Returns whether containers that were just started are healthy, once that is known.
-pub fn start_outcome(view: &View<'_>, started: &[ContainerId]) -> Option<Result<(), Failure>> {
+/// Returns whether the containers that a plan has `started`, `age` ago, are healthy, once that is known. An exit with 0 is no failure.
+pub fn start_outcome(
+    view: &View<'_>,
+    plan: &ServicePlan,
+    started: &[ContainerId],
+    age: Duration,
+) -> Option<Result<(), Failure>> {
     let mut is_known = true;
     for id in started {
-        let container = observed(
-            view,
-            view.cluster
-                .placement_of(*id)
-                .or_else(|| view.cluster.replacement_of(*id))?,
-        )?;
-        let has_failed = container.health() == "unhealthy"
-            || container.exit_code().is_some_and(|code| code != 0);
+        let placement = view
+            .cluster
+            .placement_of(*id)
+            .or_else(|| view.cluster.replacement_of(*id))?;
+        let container = observed(view, placement)?;
+        let has_restarted = container.state == RunState::Running
+            && !plan.stopped.contains(id)
+            && container.since.finished.is_some();
+        let has_failed = has_restarted || container.health() == "unhealthy" || has_error(container);
         if let Some(defect) = defect(container).filter(|_| has_failed) {
             return Some(Err(Failure {
                 reason: format!("{} {defect}", container.name()),
                 container: Some(container.id),
             }));
         }
-        is_known &= container.health() != "starting";
+        is_known &= container.health() == "healthy"
+            || (container.health() != "starting" && age >= TRIAL_TIME.unsigned_abs());
     }
     is_known.then_some(Ok(()))
+}
+
+fn has_error(container: &Container) -> bool {
+    container.exit_code().is_some_and(|code| code != 0)
 }
 
 fn plan_service(
@@ -212,8 +233,9 @@ fn plan_service(
                 if own.version.hash == saved.version.hash
                     && container.state != RunState::Created =>
             {
-                plan.stopped
-                    .extend(was_stopped(container).then_some(container.id));
+                plan.stopped.extend(
+                    (was_stopped(container) || has_error(container)).then_some(container.id),
+                );
             }
             _ => plan.creates.push((
                 wanted.clone(),
