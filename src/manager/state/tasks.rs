@@ -288,7 +288,16 @@ fn begin_run(cluster: &mut Cluster, id: ServiceId, planned: Timestamp) {
 /// Returns the service's next task, and stores the spec that it refers to.
 fn new_task(cluster: &mut Cluster, id: ServiceId, slot: Slot, uses_previous: bool) -> Option<Task> {
     let service = cluster.service(id).cloned()?;
-    let previous = service.fallback().filter(|_| uses_previous);
+    // An update may wait for the pre-deploy command of any service in its stack.
+    let may_wait = || {
+        cluster
+            .pre_deploys()
+            .any(|(_, command)| command.due.is_some())
+    };
+    let previous = service
+        .previous
+        .as_ref()
+        .filter(|_| uses_previous && (service.fallback().is_some() || may_wait()));
     if let Some(previous) = previous {
         let text = Arc::new(previous.text.clone());
         cluster.old_specs.insert((id, previous.version), text);

@@ -251,7 +251,7 @@ impl Services {
         let waiting = Waiting::find(&cluster, task.service, task.id)?;
         let unmet = self
             .core
-            .view(|view| view.unmet_dependency(&waiting.service, &waiting.spec));
+            .view(|view| view.unmet_dependency_of(&waiting.service, &waiting.spec, task));
         if let Some(why) = unmet {
             let nodes = Arc::default();
             return Some(Obstacle { why, nodes });

@@ -9,13 +9,46 @@ use api_compat::extensions::labels::DEPENDS_ON;
 use api_compat::swarm::depends_on::{Condition, Dependency};
 use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Service, Slot, Task};
+use flotilla_model::{Service, Slot, Task, VersionedSpec};
 
 use super::{TaskObservation, View};
 use crate::rollouts::pre_deploy;
 use crate::view::services;
 
 impl View<'_> {
+    /// Returns the spec with which a service's old tasks are replaced, while its update is paused or waits for a pre-deploy command.
+    pub fn fallback<'a>(&self, service: &'a Service) -> Option<&'a VersionedSpec> {
+        service.fallback().or_else(|| {
+            pre_deploy::wait_reason(self.cluster, service)?;
+            let previous = service
+                .previous
+                .as_ref()
+                .filter(|previous| previous.version != service.spec.version)?;
+            // A spec that has never run may have been waiting for a command too.
+            let has_run = |task: &Task| {
+                task.ran_at.is_some() || task.attempts.all > 0 || task.moved.is_some()
+            };
+            let mut tasks = self.cluster.tasks_of(service.id);
+            tasks
+                .any(|task| task.spec_version == previous.version && has_run(task))
+                .then_some(previous)
+        })
+    }
+
+    /// Returns why a task gets no node yet, or `None` if it waits for no other service.
+    pub fn unmet_dependency_of(
+        &self,
+        service: &Service,
+        spec: &ServiceSpec,
+        task: &Task,
+    ) -> Option<String> {
+        let is_old = || {
+            self.fallback(service)
+                .is_some_and(|previous| previous.version == task.spec_version)
+        };
+        self.unmet_dependency(service, spec).filter(|_| !is_old())
+    }
+
     /// Returns why the tasks of a service get no nodes yet, or `None` if it waits for no other service.
     pub fn unmet_dependency(&self, service: &Service, spec: &ServiceSpec) -> Option<String> {
         if let Some(reason) = pre_deploy::wait_reason(self.cluster, service) {

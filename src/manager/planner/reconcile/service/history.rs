@@ -18,7 +18,7 @@ pub(super) fn prune(context: &ServiceContext<'_>, next: &mut Plan) {
     let Some(limit) = swarm.map_or(Some(5), |swarm| swarm.task_history()) else {
         return;
     };
-    let previous = context.service.fallback().and_then(|previous| {
+    let previous = context.view.fallback(context.service).and_then(|previous| {
         let attempts = previous.read().ok()?.task.restart.max_attempts;
         Some((previous.version, attempts))
     });

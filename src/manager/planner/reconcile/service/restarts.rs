@@ -54,9 +54,9 @@ pub(super) fn next_in(
     })
 }
 
-/// Returns the spec version from before a paused update, if the update has not stopped the slot's task.
+/// Returns the spec version from before a paused or waiting update, if the update has not stopped the slot's task.
 pub(super) fn fallback(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>]) -> Option<u64> {
-    let previous = context.service.fallback()?;
+    let previous = context.view.fallback(context.service)?;
     let kept = || {
         let tasks = tasks.iter().map(|seen| seen.task);
         tasks.filter(|task| task.desired < TaskState::Remove)
@@ -148,8 +148,8 @@ fn after_end(
     }
     // A slot that a paused update has not reached keeps its restart policy too.
     let previous = context
-        .service
-        .fallback()
+        .view
+        .fallback(context.service)
         .filter(|previous| previous.version == last.spec_version);
     let previous = previous.and_then(|previous| previous.read().ok());
     let policy = previous

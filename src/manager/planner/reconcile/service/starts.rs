@@ -66,14 +66,18 @@ pub(super) fn to_place(context: &ServiceContext<'_>, next: &mut Plan) -> Vec<Tas
         if not_before.is_none_or(|at| next.is_due(context.view, at))
             && is_clear(context, tasks, next)
         {
-            placed.push(waiting.task.id);
+            placed.push(waiting.task);
         }
     }
     if !placed.is_empty() && waits_for_others(context) {
         next.requeue_in(DEPENDENCY_POLL_INTERVAL);
-        placed.clear();
+        let old = context
+            .view
+            .fallback(context.service)
+            .map(|previous| previous.version);
+        placed.retain(|task| Some(task.spec_version) == old);
     }
-    placed
+    placed.into_iter().map(|task| task.id).collect()
 }
 
 /// Returns true while a dependency is unmet. The tasks must not take capacity that the dependency needs.
