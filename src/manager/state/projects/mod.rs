@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Change, Cluster, DesiredService, Refusal, services};
 
 pub use history::HistoryStep;
-pub use pre_deploy::{PreDeploy, PreDeployStep};
+pub use pre_deploy::{PreDeploy, PreDeployStep, ROLLBACK_PREFIX};
 pub use rollouts::{Awaited, Draft, Rollout, RolloutStep, StackChange};
 
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::NewService;
 use crate::{Change, Cluster, REVISIONS, Refusal, ServiceChange, services};
 
+/// The start of an update's message after a command has failed. The reason follows.
+pub const ROLLBACK_PREFIX: &str = "update rolled back: ";
+
 /// The state of a service's pre-deploy command, until it has succeeded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreDeploy {
@@ -124,7 +127,7 @@ fn roll_back(cluster: &mut Cluster, id: ServiceId, reason: &str) {
         .is_some_and(|previous| previous.version != service.spec.version)
     {
         let change = ServiceChange::Rollback {
-            why: format!("update rolled back: {reason}"),
+            why: format!("{ROLLBACK_PREFIX}{reason}"),
             is_automatic: true,
         };
         let _ = services::deploy(cluster, id, service.version, change);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use api_compat::swarm::service_spec::{FailureAction, Mode, UpdateConfig, UpdateOrder};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Availability, Placement, Slot, Task, Update, UpdateState};
+use flotilla_state::projects::ROLLBACK_PREFIX;
 use flotilla_state::{Command, ServiceChange, TaskStep};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, restarts, termination, trial};
@@ -423,7 +424,9 @@ fn complete(context: &ServiceContext<'_>, next: &mut Plan) {
             true => (UpdateState::RollbackCompleted, "rollback completed"),
             false => (UpdateState::Completed, "update completed"),
         };
-        let message = message.to_owned();
+        // No task shows why a pre-deploy command has failed, and a rollback without work ends before a client sees it.
+        let reason = update.message.strip_prefix(ROLLBACK_PREFIX);
+        let message = reason.map_or_else(|| message.to_owned(), |it| format!("{message}: {it}"));
         next.step(TaskStep::Update { state, message });
     }
 }
