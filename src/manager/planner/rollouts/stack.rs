@@ -196,7 +196,7 @@ impl Planner<'_> {
         let (id, action, change) = if let Some(service) = &before {
             read(&service.spec.text)?
                 .check_change(&spec)
-                .map_err(Error::Rejected)?;
+                .map_err(|error| Error::Rejected(about_service(&spec.name, error)))?;
             let update = ServiceUpdate::Spec {
                 text,
                 registry_auth: None,
@@ -236,7 +236,7 @@ impl Planner<'_> {
                 cluster.team(team).map_err(Error::Refused)?,
                 &after.spec,
             )
-            .map_err(Error::Rejected)?;
+            .map_err(|error| Error::Rejected(about_service(&spec.name, error)))?;
         }
         let saved = |service: &Service| stack::save(&planned, service, None);
         let mut details = Vec::from_iter(
@@ -283,6 +283,14 @@ pub fn with_current_files(
         Some(file?.id.to_string())
     })?;
     Ok((text, missing))
+}
+
+/// Names the service in an error, because a request has many.
+pub fn about_service(name: &str, error: ApiError) -> ApiError {
+    ApiError {
+        message: format!("service {name:.80}: {}", error.message),
+        ..error
+    }
 }
 
 fn action(

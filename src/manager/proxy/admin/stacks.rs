@@ -13,13 +13,13 @@ use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::stored_spec;
 use bytes::Bytes;
 use flotilla_control::StackRequest;
-use flotilla_model::admin_api::StackDeploy;
+use flotilla_model::admin_api::{StackDeploy, StackService};
 use flotilla_model::files::Report;
 use flotilla_model::revision::ProjectKey;
-use flotilla_model::{Caller, RequestId};
+use flotilla_model::{Caller, RequestId, ServiceId};
 use flotilla_planner::access::{objects, projects};
-use flotilla_planner::rollouts::stack::{TargetService, with_current_files};
-use flotilla_state::REVISIONS;
+use flotilla_planner::rollouts::stack::{Target, TargetService, about_service, with_current_files};
+use flotilla_state::{Cluster, REVISIONS};
 use flotilla_transport::full;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
@@ -63,13 +63,13 @@ pub(super) async fn deploy(
         team: caller.team.clone(),
     };
     let rollout = new_rollout(&caller, None, request.timeout_seconds)?;
-    let mut specs = Vec::from_iter(
-        request
-            .services
-            .iter()
-            .map(|service| service.spec.to_string()),
-    );
-    let names = service_names(&stack, &specs)?;
+    let (names, mut specs) = read_services(&stack, &request.services)?;
+    let obsolete = obsolete_services(&manager.cluster(), &stack, &request.remove, &names)?;
+    if names.is_empty() && !manager.cluster().is_deployed(&stack) {
+        return Err(ApiError::bad_parameter(
+            "a new stack needs at least one service",
+        ));
+    }
     let resolved = manager
         .containers
         .resolve_service_binds(&mut specs, report.as_ref(), &caller);
@@ -84,24 +84,17 @@ pub(super) async fn deploy(
     };
     let mut validated = StackRequest {
         files: validation.files(&request)?,
-        ..StackRequest::default()
+        target: Target {
+            obsolete,
+            ..Target::default()
+        },
     };
     for ((name, spec), service) in names.iter().zip(&specs).zip(request.services) {
-        let named = |error: ApiError| ApiError {
-            message: format!("service {name}: {}", error.message),
-            ..error
-        };
         validated.target.services.push(
             validation
                 .service(name, spec, service.registry_auth)
                 .await
-                .map_err(named)?,
-        );
-    }
-    for id in &request.remove {
-        validated.target.obsolete.insert(
-            id.parse()
-                .map_err(|_| ApiError::bad_parameter(format!("invalid service ID: {id:.80}")))?,
+                .map_err(|error| about_service(name, error))?,
         );
     }
     let plan = manager
@@ -119,16 +112,25 @@ pub(super) async fn deploy(
     reply::ok_json(&plan)
 }
 
-/// Fails unless the specs are those of distinct services of the stack.
-fn service_names(stack: &ProjectKey, specs: &[String]) -> Result<Vec<String>, ApiError> {
+/// Returns the names and the specs. Fails unless they are those of distinct services of the stack.
+fn read_services(
+    stack: &ProjectKey,
+    services: &[StackService],
+) -> Result<(Vec<String>, Vec<String>), ApiError> {
     let mut seen = BTreeSet::new();
-    let name_in = |text: &String| {
-        let (spec, prefix) = (ServiceSpec::parse(text)?, format!("{}_", stack.name));
+    let read = |service: &StackService| {
+        let name = service.spec["Name"].as_str().unwrap_or("without a name");
+        let named = |error| about_service(name, error);
+        // A valid reference has an ID. The names are resolved later.
+        let text = stored_spec::with_file_ids(&service.spec.to_string(), |_, _| Some("0".into()));
+        let text = text.map_err(named)?;
+        let spec = ServiceSpec::parse(&text).map_err(named)?;
+        let prefix = format!("{}_", stack.name);
         if spec.name.starts_with(&prefix)
             && spec.labels.get(labels::STACK) == Some(&stack.name)
             && seen.insert(spec.name.clone())
         {
-            return Ok(spec.name);
+            return Ok((spec.name, text));
         }
         Err(ApiError::bad_parameter(format!(
             "each service needs the label {}={:.80}, and its own name that begins with {prefix:.80}",
@@ -136,7 +138,29 @@ fn service_names(stack: &ProjectKey, specs: &[String]) -> Result<Vec<String>, Ap
             stack.name
         )))
     };
-    specs.iter().map(name_in).collect()
+    services.iter().map(read).collect()
+}
+
+/// Reads the IDs of the services to remove. Fails if the request also deploys one of them.
+fn obsolete_services(
+    cluster: &Cluster,
+    stack: &ProjectKey,
+    ids: &[String],
+    deployed: &[String],
+) -> Result<BTreeSet<ServiceId>, ApiError> {
+    let read = |id: &String| {
+        id.parse()
+            .map_err(|_| ApiError::bad_parameter(format!("invalid service ID: {id:.80}")))
+    };
+    let obsolete: BTreeSet<_> = ids.iter().map(read).collect::<Result<_, _>>()?;
+    let mut services = cluster.services_in(stack);
+    match services.find(|it| obsolete.contains(&it.id) && deployed.contains(&it.name)) {
+        Some(service) => Err(ApiError::bad_parameter(format!(
+            "service {} cannot be both deployed and removed",
+            service.name
+        ))),
+        None => Ok(obsolete),
+    }
 }
 
 impl Validation<'_> {
