@@ -208,8 +208,8 @@ impl Projects {
     }
 
     async fn start_job(&self, cluster: &Cluster, owner: &Service, run: u64) -> Result<(), Error> {
-        let spec =
-            job_spec(&owner.spec.text, &pre_deploy::job_name(owner)).map_err(Error::Rejected)?;
+        let name = pre_deploy::job_name(&owner.name, owner.id);
+        let spec = job_spec(&owner.spec.text, &name).map_err(Error::Rejected)?;
         let (request, auth) = (
             RequestId::from_bytes(clock::random_bytes()),
             self.services.registry_auth(owner),

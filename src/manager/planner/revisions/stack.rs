@@ -79,3 +79,56 @@ pub fn hash(spec: &VersionedSpec) -> Digest {
     let settings = differences::settings(&normalize::service_spec_with_defaults(&text));
     Hasher::of(serde_json::json!(settings).to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::Scaling;
+    use serde_json::json;
+
+    use super::*;
+
+    /// `is_advice` is `None` for a service without autoscaling.
+    fn spec(replicas: u64, is_advice: Option<bool>) -> VersionedSpec {
+        let text = json!({
+            "Name": "web",
+            "Mode": {"Replicated": {"Replicas": replicas}},
+            "TaskTemplate": {"ContainerSpec": {"Image": "app"}},
+        });
+        let scaling = |is_advice| Scaling {
+            min: 1,
+            max: 9,
+            replicas,
+            written: None,
+            is_off: false,
+            is_advice,
+            why: String::new(),
+        };
+        VersionedSpec {
+            text: text.to_string(),
+            version: replicas,
+            ports: Vec::new(),
+            registry_auth: None,
+            files: Default::default(),
+            networks: Vec::new(),
+            scaling: is_advice.map(scaling).map(Box::new),
+        }
+    }
+
+    #[test]
+    fn only_replicas_that_a_user_has_chosen_count() {
+        for (is_advice, is_same) in [(None, false), (Some(true), false), (Some(false), true)] {
+            let [two, three] = [2, 3].map(|replicas| hash(&spec(replicas, is_advice)));
+            assert_eq!(two == three, is_same, "{is_advice:?}");
+        }
+    }
+
+    #[test]
+    fn defaults_that_a_client_sends_back_are_no_change() {
+        let sent = spec(2, None);
+        let inspected = VersionedSpec {
+            text: api_compat::swarm::stored_spec::with_defaults(&sent.text).expect("JSON"),
+            ..sent.clone()
+        };
+        assert_eq!(hash(&sent), hash(&inspected));
+    }
+}

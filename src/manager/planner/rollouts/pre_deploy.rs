@@ -51,15 +51,11 @@ pub fn decide(view: &View<'_>, service: ServiceId, command: &PreDeploy) -> Optio
 }
 
 /// Returns the name of a service's job, within the limit of 63 characters.
-pub fn job_name(service: &Service) -> String {
-    if service.name.len() <= 52 {
-        format!("{}-pre-deploy", service.name)
+pub fn job_name(service: &str, id: ServiceId) -> String {
+    if service.len() <= 52 {
+        format!("{service}-pre-deploy")
     } else {
-        format!(
-            "{:.43}-{:.8}-pre-deploy",
-            service.name,
-            service.id.to_string()
-        )
+        format!("{service:.43}-{:.8}-pre-deploy", id.to_string())
     }
 }
 
@@ -98,8 +94,23 @@ pub fn wait_reason(cluster: &Cluster, service: &Service) -> Option<String> {
         Some(command.failure.clone().unwrap_or_else(|| {
             format!(
                 "waits for service {} to complete ({PRE_DEPLOY})",
-                job_name(owner)
+                job_name(&owner.name, owner.id)
             )
         }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_names_are_valid_and_distinct() {
+        let ids = [u128::MAX / 3, u128::MAX / 5].map(ServiceId::from_number);
+        assert_eq!(job_name("web", ids[0]), "web-pre-deploy");
+        for (length, is_shortened) in [(52, false), (53, true), (63, true)] {
+            let [one, other] = ids.map(|id| job_name(&"a".repeat(length), id));
+            assert_eq!((one.len(), one != other), (63, is_shortened), "{one}");
+        }
+    }
 }

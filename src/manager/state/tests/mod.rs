@@ -10,6 +10,7 @@ mod managers;
 mod monitoring;
 mod moves;
 mod networks;
+mod projects;
 mod protection;
 mod restarts;
 mod services;
