@@ -20,7 +20,7 @@ pub struct History {
     /// With --logs, a service or a container ID
     #[arg(requires = "logs")]
     service: Option<String>,
-    /// Show the logs of the containers that deploys have removed in the last 24 hours
+    /// Show the logs of the containers that deploys have replaced
     #[arg(long)]
     logs: bool,
     /// Print one JSON object per revision
@@ -75,18 +75,27 @@ impl History {
                 self.service.as_ref().unwrap_or(&self.name)
             )?;
         }
+        let mut outcome = Ok(());
         for kept in all {
-            let lines: Vec<String> = client
+            // A task's log may be on a node that is down.
+            let lines: Vec<String> = match client
                 .get(&path(&self.name, &format!("logs/{}", kept.id)))
-                .await?;
+                .await
+            {
+                Ok(lines) => lines,
+                Err(error) => {
+                    outcome = Err(error.into());
+                    vec!["(the log cannot be read)".to_owned()]
+                }
+            };
             writeln!(
                 out,
-                "==> {} ({:.12}), removed at {:.0}",
-                kept.name, kept.id, kept.removed_at
+                "==> {} ({:.12}), ended at {:.0}",
+                kept.name, kept.id, kept.ended_at
             )?;
             lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
         }
-        Ok(())
+        outcome
     }
 }
 

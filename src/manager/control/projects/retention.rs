@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use flotilla_engine::Host;
+use flotilla_model::ContainerId;
+use flotilla_model::history::LogLine;
 use flotilla_model::inventory::Container;
 use flotilla_model::revision::{KeptLog, ProjectKey};
 use flotilla_planner::history::failed_tasks::{MAX_LINES, last_lines};
-use flotilla_planner::revisions::log_owner;
+use flotilla_planner::revisions::logs::log_owner;
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_state::projects::HistoryStep;
@@ -30,25 +33,12 @@ impl Core {
             else {
                 return;
             };
-            let text: String = match host
-                .within(READ_TIMEOUT, host.container_log(&container.id, MAX_LINES))
-                .await
-            {
-                Ok(log) => last_lines(&log)
-                    .iter()
-                    .map(|line| {
-                        format!(
-                            "{} {}",
-                            line.raw.split(' ').next().unwrap_or_default(),
-                            line.text()
-                        )
-                    })
-                    .collect(),
-                Err(error) => format!(
+            let text = read_log(&host, container.id).await.unwrap_or_else(|error| {
+                format!(
                     "(the engine did not return the log: {:.500})\n",
                     error.to_string()
-                ),
-            };
+                )
+            });
             let (name, at) = (container.name(), clock::now());
             let step = |text| {
                 HistoryStep::KeepLog(Box::new(KeptLog {
@@ -65,6 +55,46 @@ impl Core {
             }
         })
     }
+
+    /// Returns the end of the log of a project's replaced container, or `None` if the project has no such container.
+    pub async fn replaced_log(
+        &self,
+        project: &ProjectKey,
+        id: ContainerId,
+    ) -> Result<Option<String>, Error> {
+        let cluster = self.cluster();
+        if let Some(kept) = cluster
+            .kept_logs()
+            .find(|log| log.container == id && log.project == *project)
+        {
+            return Ok(Some(
+                String::from_utf8_lossy(&self.history_data(kept.text).await?).into_owned(),
+            ));
+        }
+        let container = self.fleet.inventory.get(&id).filter(|container| {
+            self.view(|view| log_owner(view, container))
+                .is_some_and(|(owner, _)| owner == *project)
+        });
+        match container.and_then(|container| self.fleet.host(&container.host.id)) {
+            Some(host) => Ok(Some(read_log(&host, id).await?)),
+            None => Ok(None),
+        }
+    }
+}
+
+/// Returns the last lines, each after its time.
+async fn read_log(host: &Host, id: ContainerId) -> Result<String, Error> {
+    let log = host
+        .within(READ_TIMEOUT, host.container_log(&id, MAX_LINES))
+        .await?;
+    let with_time = |line: &LogLine| {
+        format!(
+            "{} {}",
+            line.raw.split(' ').next().unwrap_or_default(),
+            line.text()
+        )
+    };
+    Ok(last_lines(&log).iter().map(with_time).collect())
 }
 
 /// The background task that removes what has expired.

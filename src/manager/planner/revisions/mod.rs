@@ -4,15 +4,15 @@
 
 pub mod compose;
 pub mod differences;
+pub mod logs;
 pub mod stack;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::revision::{Author, ProjectKey, Revision, ServiceVersion};
-use flotilla_model::{BlobId, Caller, Digest, FileId, Owner};
+use flotilla_model::{BlobId, Caller, Digest, FileId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -176,36 +176,4 @@ pub fn target<'a>(
             .nth_back(is_recorded.into())
             .ok_or_else(|| ApiError::conflict(format!("{project} has no earlier revision"))),
     }
-}
-
-/// Returns the project and the service of a container whose log is kept when a deploy removes it.
-pub fn log_owner(view: &View<'_>, container: &Container) -> Option<(ProjectKey, String)> {
-    view.policy()
-        .keep_revisions
-        .filter(|_| container.state != RunState::Created)?;
-    let placement = view.placement_of(container)?;
-    let project = |label, is_stack| {
-        Some(ProjectKey {
-            name: container.label(label)?,
-            is_stack,
-            team: placement.team.clone(),
-        })
-    };
-    let Owner::Task {
-        service,
-        spec_version,
-        ..
-    } = placement.owner
-    else {
-        return project(labels::COMPOSE_PROJECT, false)
-            .zip(container.label(labels::COMPOSE_SERVICE));
-    };
-    let stack = project(labels::STACK, true)?;
-    let is_replaced = match view.cluster.service(service) {
-        Some(service) => service.spec.version != spec_version,
-        None => view.cluster.is_deployed(&stack),
-    };
-    is_replaced
-        .then_some(stack)
-        .zip(container.label(labels::SERVICE_NAME))
 }

@@ -2,9 +2,7 @@
 
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
-use flotilla_model::admin_api::{
-    ProjectRevision, ReplacedContainer, RollbackRequest, RolloutStatus,
-};
+use flotilla_model::admin_api::{ProjectRevision, RollbackRequest, RolloutStatus};
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, RequestId};
 use flotilla_planner::revisions;
@@ -55,30 +53,19 @@ pub(super) async fn perform(
             ))
         }
         Project::Replaced => {
-            let (project, cluster) = (find(proxy, name, &caller).await?, manager.cluster());
-            let own = cluster.kept_logs().filter(|log| log.project == project);
-            reply::ok_json(&Vec::from_iter(own.map(|log| ReplacedContainer {
-                id: log.container.to_string(),
-                name: log.name.clone(),
-                service: log.service.clone(),
-                removed_at: log.at,
-            })))
+            let project = find(proxy, name, &caller).await?;
+            reply::ok_json(&manager.view(|view| revisions::logs::replaced(view, &project)))
         }
         Project::Log(id) => {
             let project = find(proxy, name, &caller).await?;
-            let found = manager
-                .cluster()
-                .kept_logs()
-                .find(|log| log.project == project && log.container.to_string() == id)
-                .cloned();
-            let log = found
-                .ok_or_else(|| ApiError::not_found(format!("no log of container {id} is kept")))?;
-            let text = manager
+            let missing = || ApiError::not_found(format!("no log of container {id} is kept"));
+            let log = manager
                 .core
-                .history_data(log.text)
-                .await
-                .map_err(from_manager)?;
-            reply::ok_json(&Vec::from_iter(String::from_utf8_lossy(&text).lines()))
+                .replaced_log(&project, id.parse().map_err(|_| missing())?)
+                .await;
+            reply::ok_json(&Vec::from_iter(
+                log.map_err(from_manager)?.ok_or_else(missing)?.lines(),
+            ))
         }
         Project::RollBack => {
             let (request, project): (RollbackRequest, _) =

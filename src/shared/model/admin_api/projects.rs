@@ -27,7 +27,7 @@ pub struct ProjectRevision {
     pub changes: BTreeMap<String, String>,
 }
 
-/// A container that a deploy has removed, and whose log is kept.
+/// A container that a deploy has replaced, and whose log can be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
@@ -39,8 +39,8 @@ pub struct ReplacedContainer {
     pub name: String,
     /// Its service.
     pub service: String,
-    /// When it was removed.
-    pub removed_at: Timestamp,
+    /// When it was removed. For a task that still has its container, when that ended.
+    pub ended_at: Timestamp,
 }
 
 /// A request to restore a revision.
