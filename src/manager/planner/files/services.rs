@@ -180,6 +180,16 @@ pub fn without_mounts(body: Vec<u8>, served: &[FileMount]) -> Result<Vec<u8>, Ap
     Ok(body.finish())
 }
 
+/// Adds the remedies to an engine's error about a task's missing path. `docker stack deploy` hides the warnings of a create.
+pub fn with_hint(error: String) -> String {
+    if !error.contains("bind source path does not exist") {
+        return error;
+    }
+    format!(
+        "{error} (create it on the nodes, or bind your own copy with `:ro` and deploy with `flotilla stack deploy`)"
+    )
+}
+
 /// Returns true if nodes must keep a bind's content in memory.
 pub fn is_secret(bind: &Bind) -> bool {
     is_within(&bind.target, "/run/secrets")

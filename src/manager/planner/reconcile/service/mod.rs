@@ -262,7 +262,7 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
     plan.step(TaskStep::Ended {
         task: task.id,
         state,
-        error: Some(why),
+        error: Some(crate::files::services::with_hint(why)),
         exit_code: None,
         fails_update,
         still_runs: false,
