@@ -26,6 +26,17 @@ pub struct ProjectHistory {
     pub revisions: Vec<Revision>,
     /// The last rollouts that have ended, each with the reason if it has failed.
     pub outcomes: Vec<(RequestId, Option<String>)>,
+    /// The rollback of a Compose project that has failed since the latest revision. It may have restored some services.
+    pub failed_rollback: Option<FailedRollback>,
+}
+
+/// A rollback that can be tried again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedRollback {
+    /// The revision that it was to restore.
+    pub target: u64,
+    /// When it ended.
+    pub at: Timestamp,
 }
 
 /// The services of a project at one time.

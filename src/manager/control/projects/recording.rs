@@ -209,6 +209,14 @@ impl Projects {
             if let Some(specs) =
                 specs.filter(|specs| latest.is_none_or(|latest| !revisions::is_same(latest, specs)))
             {
+                // A failed rollback leaves a mixture of two revisions, which nobody has deployed.
+                if cluster
+                    .failed_rollback(project)
+                    .is_some_and(|failed| settled.at <= failed.at)
+                {
+                    self.unrecorded.lock().remove(project);
+                    return Ok(false);
+                }
                 if removals == Removals::Postpone
                     && latest.is_some_and(|latest| !revisions::adds_to(latest, &specs))
                 {

@@ -85,10 +85,11 @@ impl Projects {
                     project: project.to_string(),
                 }));
             }
+            let unfinished = cluster.failed_rollback(project).filter(|_| !is_recorded);
             let revision = revisions::target(
                 project,
                 cluster.revisions(project),
-                rollout.restores,
+                rollout.restores.or(unfinished.map(|failed| failed.target)),
                 is_recorded,
             )
             .map_err(Error::Rejected)?;

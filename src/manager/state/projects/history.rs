@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use flotilla_model::TeamName;
-use flotilla_model::revision::{KeptLog, ProjectHistory, ProjectKey, Revision};
+use flotilla_model::revision::{FailedRollback, KeptLog, ProjectHistory, ProjectKey, Revision};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,11 @@ impl Cluster {
             .histories
             .get(project)
             .map_or(&[], |history| &history.revisions)
+    }
+
+    /// Returns the rollback of a project that has failed since its latest revision.
+    pub fn failed_rollback(&self, project: &ProjectKey) -> Option<FailedRollback> {
+        self.projects.histories.get(project)?.failed_rollback
     }
 
     /// Returns the revisions whose images and uploads must stay: those of projects that have not been removed.
@@ -142,11 +147,9 @@ fn record(cluster: &mut Cluster, project: &ProjectKey, revision: Revision) -> Re
         cluster.released.push(revision.specs);
         return Err(Refusal::OutOfSequence);
     }
-    cluster
-        .projects_mut()
-        .history_mut(project)
-        .revisions
-        .push(revision);
+    let history = cluster.projects_mut().history_mut(project);
+    history.revisions.push(revision);
+    history.failed_rollback = None;
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::revision::ProjectKey;
+use flotilla_model::revision::{FailedRollback, ProjectKey};
 use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, VersionedSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -303,6 +303,11 @@ fn revert(cluster: &mut Cluster, project: &ProjectKey, rollout: Rollout, mut rea
             .iter()
             .filter_map(|id| reinstate(cluster, *id).err()),
     );
+    // After a `docker stack rm`, no service may return.
+    let removed = match cluster.is_deployed(project) {
+        true => rollout.removed,
+        false => Vec::new(),
+    };
     let (added, updated): (Vec<_>, Vec<_>) = rollout
         .awaited
         .iter()
@@ -321,7 +326,7 @@ fn revert(cluster: &mut Cluster, project: &ProjectKey, rollout: Rollout, mut rea
             .into_iter()
             .filter_map(|(id, awaited)| restore(cluster, *id, awaited).err()),
     );
-    for service in rollout.removed {
+    for service in removed {
         let id = service.id;
         refusals.extend(service.add(cluster, project.team.clone()).err());
         await_service(cluster, project, id, None);
@@ -367,9 +372,14 @@ fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failur
             rotation::update_other_users(cluster, *former);
         }
     }
-    let projects = cluster.projects_mut();
+    let (at, projects) = (cluster.now, cluster.projects_mut());
     projects.rollouts.remove(project);
-    let outcomes = &mut projects.history_mut(project).outcomes;
+    let history = projects.history_mut(project);
+    let target = rollout
+        .restores
+        .filter(|_| failure.is_some() && !project.is_stack);
+    history.failed_rollback = target.map(|target| FailedRollback { target, at });
+    let outcomes = &mut history.outcomes;
     outcomes.push((rollout.id, failure));
     outcomes.drain(..outcomes.len().saturating_sub(MAX_OUTCOMES));
     rotation::forget_retired_files(cluster);
