@@ -58,6 +58,14 @@ fn walk(value: &mut Value, parent: &str, is_discovery: bool) {
                 hide_values(member)
             }
             (_, "options") if is_volume => hide_values(member),
+            // Further lines are from a container's output.
+            ("updatestatus", "message") | ("status", "err") if is_discovery => {
+                *member = member
+                    .as_str()
+                    .and_then(|text| text.lines().next())
+                    .unwrap_or_default()
+                    .into();
+            }
             (_, "jointokens") => hide_values(member),
             (_, name) => walk(member, name, is_discovery),
         }

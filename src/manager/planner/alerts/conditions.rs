@@ -193,7 +193,9 @@ impl Findings<'_> {
             | UpdateState::Updating
             | UpdateState::Completed => return,
         };
-        self.add(rule, object, &format!("service {name}: {}", update.message));
+        // Further lines are from a task's log, which is not for the webhook.
+        let message = update.message.lines().next().unwrap_or_default();
+        self.add(rule, object, &format!("service {name}: {message}"));
     }
 
     fn containers(&mut self, oom_kills: &[OomKill]) {
