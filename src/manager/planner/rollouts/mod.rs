@@ -14,8 +14,12 @@ pub mod pre_deploy;
 pub mod progress;
 pub mod stack;
 
+use std::sync::Arc;
+
 use api_compat::protocol::error::ApiError;
-use flotilla_model::{ContainerId, Task};
+use flotilla_model::admin_api::RolloutPlan;
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{ContainerId, Service, Task};
 
 use crate::files::stored;
 use crate::revisions::SavedService;
@@ -47,6 +51,27 @@ impl Failure {
             container: view.container_of_task(task).map(|container| container.id),
         }
     }
+}
+
+/// Returns a warning for each failing service of a stack that a rollout leaves as it is, and therefore does not wait for.
+pub fn failing_services(view: &View<'_>, stack: &ProjectKey, plan: &RolloutPlan) -> Vec<String> {
+    let is_changed = |name: &str| {
+        plan.changes
+            .iter()
+            .any(|change| change.object.strip_prefix("service ") == Some(name))
+    };
+    let unchanged = view
+        .cluster
+        .services_in(stack)
+        .filter(|service| !is_changed(&service.name));
+    let warning = |service: &Arc<Service>| {
+        Some(format!(
+            "service {} does not change, but is failing: {}",
+            service.name,
+            view.why_failing(service)?
+        ))
+    };
+    unchanged.filter_map(warning).collect()
 }
 
 /// Fails if an upload of a saved service is gone.

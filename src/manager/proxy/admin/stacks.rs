@@ -18,6 +18,7 @@ use flotilla_model::files::Report;
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, RequestId, ServiceId};
 use flotilla_planner::access::{objects, projects};
+use flotilla_planner::rollouts::failing_services;
 use flotilla_planner::rollouts::stack::{Target, TargetService, about_service, with_current_files};
 use flotilla_state::{Cluster, REVISIONS};
 use flotilla_transport::full;
@@ -108,6 +109,7 @@ pub(super) async fn deploy(
             warnings = services::warnings(proxy, service.id, warnings).await;
         }
     }
+    warnings.extend(manager.view(|view| failing_services(view, &stack, &plan)));
     plan.warnings = warnings;
     reply::ok_json(&plan)
 }
