@@ -190,6 +190,16 @@ impl Docker {
         self.finish(command.args(arguments), stdin)
     }
 
+    /// Runs `flotilla <line>` in a directory, with this CLI and its endpoint.
+    pub fn flotilla_in(&self, dir: &Path, line: &str) -> Result<Output> {
+        let mut command = Command::new(crate::flotilla::binary()?);
+        self.point(&mut command)?;
+        command
+            .current_dir(dir)
+            .env("FLOTILLA_HOST", &self.endpoint);
+        self.finish(command.args(crate::cluster::words(line)), b"")
+    }
+
     /// Runs a command from [`Self::command`] to completion. Lets the caller set a working directory or variables first.
     pub fn finish(&self, command: &mut Command, stdin: &[u8]) -> Result<Output> {
         let line = process::describe(command);

@@ -70,6 +70,12 @@ impl<'a> Project<'a> {
         self.run(line)?.ok()
     }
 
+    /// Runs `flotilla <line>` in its directory.
+    pub fn flotilla(&self, line: &str) -> Result<Output> {
+        let docker = self.cluster.docker().clone().timeout(TIMEOUT);
+        docker.flotilla_in(self.dir(), line)
+    }
+
     /// Runs `docker compose <line>` on its own terminal.
     pub fn on_terminal(&self, line: &str) -> Result<Terminal> {
         let file = self.dir().join("compose.yaml");

@@ -112,6 +112,15 @@ impl Shop {
         Ok(output.stderr)
     }
 
+    /// Runs `flotilla rollback shop <arguments>` away from the project's files, and checks that this version then runs.
+    pub fn roll_back(&self, arguments: &str, version: &str) -> Result<String> {
+        let line = format!("rollback shop {arguments}");
+        let output = self.docker.flotilla_in("/".as_ref(), &line)?.ok()?;
+        let running = self.version()?;
+        ensure!(running == version, "{running} runs after {output}");
+        Ok(output)
+    }
+
     /// Starts `up`, and kills it when `wait` returns.
     pub fn kill_up(&self, version: &str, wait: impl FnOnce() -> Result<()>) -> Result<()> {
         let mut command = self.command(version, "up -d")?;
@@ -182,7 +191,7 @@ impl Shop {
 }
 
 /// Sends requests to port 80 of these hosts during `work`. Some take a second and have a body, so the ingress cannot repeat them.
-pub fn under_load(hosts: &[&str], work: impl FnOnce() -> Result<()>) -> Result<Served> {
+pub fn under_load<'a>(hosts: &[&'a str], work: impl FnOnce() -> Result<()>) -> Result<Served> {
     const REQUESTS: [&str; 2] = [
         "GET / HTTP/1.0\r\nHost: shop.test\r\n\r\n",
         "POST /cgi-bin/order HTTP/1.0\r\nHost: shop.test\r\nContent-Length: 2\r\n\r\n1\n",
@@ -192,24 +201,35 @@ pub fn under_load(hosts: &[&str], work: impl FnOnce() -> Result<()>) -> Result<S
             send(host, REQUESTS[0]).map(Some)
         })?;
     }
+    let client = |host: &'a str, request: &'a str| {
+        move || send(host, request).with_context(|| format!("{request:.4} at {host}"))
+    };
+    with_clients(
+        hosts
+            .iter()
+            .flat_map(|host| REQUESTS.map(|request| client(host, request))),
+        work,
+    )
+}
+
+/// Repeats each of these requests during `work`. A request returns the version that has responded.
+pub fn with_clients(
+    requests: impl IntoIterator<Item = impl Fn() -> Result<String> + Send>,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<Served> {
     thread::scope(|scope| {
-        let start = |host, request| {
-            let (running, ended) = mpsc::sync_channel::<()>(0);
-            let client = scope.spawn(move || {
+        let (mut running, mut clients) = (Vec::new(), Vec::new());
+        for request in requests {
+            let (is_running, ended) = mpsc::sync_channel::<()>(0);
+            running.push(is_running);
+            clients.push(scope.spawn(move || {
                 let mut responses = Vec::new();
                 while ended.recv_timeout(REQUEST_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    responses.push(
-                        send(host, request).with_context(|| format!("{request:.4} at {host}")),
-                    );
+                    responses.push(request());
                 }
                 responses
-            });
-            (running, client)
-        };
-        let (running, clients): (Vec<_>, Vec<_>) = hosts
-            .iter()
-            .flat_map(|host| REQUESTS.map(|request| start(*host, request)))
-            .unzip();
+            }));
+        }
         let outcome = work();
         drop(running);
         let mut served = Served::default();

@@ -1,11 +1,17 @@
-//! Deploys with the stock Compose client: routes to containers, updates without downtime, and rollbacks.
+//! Deploys of Compose projects and stacks: routes to containers, updates without downtime, and rollbacks.
 
+mod edits;
 mod keys;
+mod readme;
+mod rollbacks;
 mod routes;
+mod stacks;
 mod unhealthy;
 mod updates;
 
 use anyhow::{Result, ensure};
+use flotilla_model::admin_api::ProjectRevision;
+use integration::cluster::Cluster;
 use integration::deploys::Served;
 use integration::harness::{Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
@@ -13,7 +19,8 @@ use integration::lab::{Host, HostSpec, Lab, Spec};
 const OVERLAY: &str = "networks: {default: {driver: overlay}}\n";
 
 pub(crate) fn suite() -> Suite {
-    let cases = vec![
+    let mut cases = vec![
+        case("the_example_of_the_readme_works", readme::example),
         case(
             "containers_share_ports_by_route_and_get_certificates",
             routes::https,
@@ -55,8 +62,17 @@ pub(crate) fn suite() -> Suite {
             "a_failed_migration_only_delays_clients",
             updates::failed_migration,
         ),
+        case(
+            "an_update_warns_of_bridges_and_changed_networks",
+            updates::warnings,
+        ),
         case("an_unhealthy_container_is_restarted", unhealthy::restart),
     ];
+    cases.extend(
+        [rollbacks::cases(), stacks::cases(), edits::cases()]
+            .into_iter()
+            .flatten(),
+    );
     Suite::new(
         "deploys",
         Spec::hosts(2).and(HostSpec::default().containerd()),
@@ -75,4 +91,18 @@ fn assert_served(served: &Served, versions: &[&str]) -> Result<()> {
         "{served:?}"
     );
     Ok(())
+}
+
+/// Fails unless a text has all these parts.
+fn assert_contains(text: &str, parts: &[&str]) -> Result<()> {
+    let missing = parts.iter().find(|part| !text.contains(**part));
+    ensure!(missing.is_none(), "{missing:?} is not in:\n{text}");
+    Ok(())
+}
+
+/// Returns the summaries of the revisions of `shop`, oldest first.
+fn history(cluster: &Cluster) -> Result<Vec<String>> {
+    let lines = cluster.flotilla("history shop --json")?.ok()?;
+    let summary = |line| Ok(serde_json::from_str::<ProjectRevision>(line)?.summary());
+    lines.lines().map(summary).collect()
 }

@@ -1,5 +1,7 @@
 //! Ingress labels on containers.
 
+use std::path::Path;
+
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::deploys::{Shop, TIMEOUT, under_load};
@@ -12,22 +14,22 @@ use super::{OVERLAY, addresses, assert_served};
 
 const BLOG: &str = "busybox sh -c 'echo -n blog >/index.html; exec httpd -f -p 8000'";
 
+/// Starts a cluster, and an ACME server that it trusts. `dir` gets the `root.pem` of that server's certificates.
+pub(super) fn cluster_with_ca(lab: &Lab, dir: &Path) -> Result<(Cluster, Pebble)> {
+    lab.authority().write_server(dir, &[&lab.gateway()])?;
+    let mut cluster = Cluster::over(lab)?;
+    cluster.manager.stop()?;
+    cluster.manager.trust(dir.join("ca.pem"));
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    let ca = Pebble::start(lab, dir, lab.host(1).address(), &install::pebble()?, 86_400)?;
+    Ok((cluster, ca))
+}
+
 /// Without swarm mode, a built image gets a certificate, and shares port 80 with another container.
 pub(super) fn https(lab: &Lab) -> Result<()> {
     let (dir, manager) = (tempfile::tempdir()?, lab.gateway());
-    lab.authority().write_server(dir.path(), &[&manager])?;
-    let mut cluster = Cluster::over(lab)?;
-    cluster.manager.stop()?;
-    cluster.manager.trust(dir.path().join("ca.pem"));
-    cluster.manager.start_again()?;
-    cluster.wait_until_ready(3)?;
-    let ca = Pebble::start(
-        lab,
-        dir.path(),
-        lab.host(1).address(),
-        &install::pebble()?,
-        86_400,
-    )?;
+    let (cluster, ca) = cluster_with_ca(lab, dir.path())?;
     let overrides = format!(
         "services: {{web: {{image: !reset null, expose: !reset [], build: ., labels: {{com.flotilla.tls: 'acme:{}'}}}}}}",
         ca.directory

@@ -213,6 +213,28 @@ pub(super) fn stopped_dependent(lab: &Lab) -> Result<()> {
     cluster.assert_output("inspect -f {{.State.Status}} shop-proxy-1", "running")
 }
 
+/// The two cases in which the engine prevents a clean update.
+pub(super) fn warnings(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let proxy = "services: {proxy: {image: busybox, command: sleep 600, stop_signal: SIGKILL, depends_on: [web]}}\n";
+    let shop = Shop::new(cluster.docker(), 2, proxy)?;
+    shop.deploy("v1")?;
+    let output = shop.deploy("v2")?.stderr;
+    ensure!(
+        output.contains("calls from shop-proxy-1 to web"),
+        "{output}"
+    );
+    shop.write("compose.override.yaml", &format!("{proxy}{OVERLAY}"))?;
+    let output = shop.deploy("v3")?.stderr;
+    ensure!(output.contains("was stopped before its update"), "{output}");
+    let output = shop.deploy("v4")?.stderr;
+    ensure!(
+        !output.contains("calls from") && !output.contains("was stopped"),
+        "{output}"
+    );
+    Ok(())
+}
+
 pub(super) fn failed_migration(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let file = "{volumes: {data: {}}, services: {migrate: {image: busybox, command: 'test $VERSION = v1'}, \

@@ -1,0 +1,226 @@
+//! `flotilla history` and `flotilla rollback` for Compose projects.
+
+use std::thread;
+
+use anyhow::{Result, anyhow, ensure};
+use integration::cluster::Cluster;
+use integration::compose::Project;
+use integration::deploys::{Shop, TIMEOUT, under_load};
+use integration::harness::{Case, case};
+use integration::lab::Lab;
+use integration::managers::Managers;
+use integration::wait;
+
+use super::{assert_contains, assert_served, history};
+
+pub(super) fn cases() -> Vec<Case> {
+    vec![
+        case("a_revision_returns_without_files_or_downtime", built_image),
+        case("a_revision_returns_without_its_data", whole_project),
+        case("a_revision_that_does_not_run_can_be_tried_again", broken),
+        case("a_revision_returns_despite_a_lost_leader", killed_leader),
+        case("a_rescheduled_container_keeps_its_configs", copied_files),
+    ]
+}
+
+/// The tag moves with each build, and only the revision keeps the former image from a prune.
+fn built_image(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let overrides = "services: {web: {image: !reset null, build: ., pull_policy: build, volumes: ['./motd:/motd:ro']}}";
+    let shop = Shop::new(cluster.docker(), 2, overrides)?;
+    let release = |version: &str| {
+        shop.write(
+            "Dockerfile",
+            &format!("FROM busybox\nRUN echo {version} >/built"),
+        )?;
+        shop.write("motd", version)?;
+        shop.deploy(version)
+    };
+    release("v1")?;
+    assert_contains(
+        &cluster.flotilla("rollback shop")?.error_text()?,
+        &["no earlier revision"],
+    )?;
+    release("v2")?;
+    let revisions = history(&cluster)?;
+    ensure!(revisions.len() == 2, "{revisions:?}");
+    assert_contains(&revisions[1], &["web: image", "files", "variable VERSION"])?;
+    assert_contains(&cluster.flotilla("history shop")?.ok()?, &["local"])?;
+    assert_contains(
+        &cluster.flotilla("history shop --logs web")?.ok()?,
+        &["shop-web-2", "starting v1"],
+    )?;
+    cluster.ok("image prune -af")?;
+
+    let served = under_load(&[&lab.gateway(), lab.host(0).address()], || {
+        assert_contains(
+            &shop.roll_back("--dry-run", "v2")?,
+            &["revision 1", "restart", "service web"],
+        )?;
+        assert_contains(&shop.roll_back("", "v1")?, &["revision 3"])?;
+        cluster.assert_output("exec shop-web-2 cat /built /motd", "v1\nv1")?;
+        assert_contains(&shop.roll_back("1", "v1")?, &["Nothing changes"])?;
+        shop.roll_back("2", "v2").map(drop)
+    })?;
+    assert_served(&served, &["v1", "v2"])?;
+    assert_contains(
+        &cluster.flotilla("rollback shop 9")?.error_text()?,
+        &["no revision 9"],
+    )?;
+    // Compose accepts the restored containers as its own.
+    let before = shop.containers()?;
+    shop.run("v2", "up -d --no-build --pull never")?.ok()?;
+    ensure!(shop.containers()? == before, "{before:?} were recreated");
+    shop.run("v2", "down")?.ok()?;
+    cluster.assert_output("ps -aq", "")
+}
+
+/// Services come and go, and the migration does not run again.
+fn whole_project(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = |version: &str, other: &str| {
+        format!(
+            "x-idle: &idle {{image: busybox, command: sleep 600, stop_signal: SIGKILL, restart: always}}
+services:
+  migrate: {{image: busybox, command: sh -c 'echo {version} | tee -a /data/migrations', volumes: ['data:/data']}}
+  db:
+    <<: *idle
+    volumes: ['data:/data', /scratch, './uploads:/uploads']
+    configs: [settings]
+    secrets: [key]
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+  sidecar: {{<<: *idle, network_mode: 'service:db'}}
+  {other}: {{<<: *idle, scale: 2}}
+volumes: {{data: {{}}}}
+configs: {{settings: {{content: config-{version}}}}}
+secrets: {{key: {{file: key}}}}"
+        )
+    };
+    let project = Project::new(&cluster, "shop", &file("v1", "mailer"))?;
+    project.write("key", "-key-v1")?;
+    project.write("uploads/first", "")?;
+    project.ok("up -d")?;
+    project.write("compose.yaml", &file("v2", "indexer"))?;
+    project.write("key", "-key-v2")?;
+    project.ok("up -d --remove-orphans")?;
+    cluster.ok("exec shop-db-1 sh -c 'echo row | tee /data/rows /scratch/rows /uploads/rows'")?;
+    let revisions = history(&cluster)?;
+    ensure!(revisions.len() == 2, "{revisions:?}");
+    assert_contains(&revisions[1], &["indexer: created", "mailer: removed"])?;
+    assert_contains(
+        &cluster.flotilla("history shop --logs migrate")?.ok()?,
+        &[" v1"],
+    )?;
+
+    cluster.flotilla("rollback shop")?.ok()?;
+    let running = project.ok("ps --format {{.Name}}")?;
+    ensure!(
+        running == "shop-db-1\nshop-mailer-1\nshop-mailer-2\nshop-sidecar-1",
+        "{running}"
+    );
+    cluster.assert_output(
+        "exec shop-db-1 cat /settings /run/secrets/key",
+        "config-v1-key-v1",
+    )?;
+    cluster.assert_output(
+        "exec shop-db-1 cat /data/migrations /data/rows /scratch/rows /uploads/rows",
+        "v1\nv2\nrow\nrow\nrow",
+    )?;
+    let namespace =
+        |name: &str| cluster.ok(&format!("exec shop-{name}-1 readlink /proc/self/ns/net"));
+    ensure!(
+        namespace("db")? == namespace("sidecar")?,
+        "the sidecar has lost its network"
+    );
+    let revisions = history(&cluster)?;
+    ensure!(
+        revisions.len() == 3 && revisions[2].starts_with("rollback to 1"),
+        "{revisions:?}"
+    );
+    project.ok("down -v --remove-orphans")?;
+    cluster.assert_output("ps -aq", "")
+}
+
+/// The former `web` cannot read the migrated data. `api` is restored before it.
+fn broken(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = |version: &str| {
+        format!(
+            "volumes: {{data: {{}}}}
+services:
+  api: {{image: busybox, command: sleep 600, stop_signal: SIGKILL, environment: [VERSION={version}]}}
+  web:
+    image: busybox
+    command: sh -c 'grep {version} /data/schema || {{ echo unknown schema; exit 4; }}; exec sleep 600'
+    stop_signal: SIGKILL
+    volumes: ['data:/data:ro']
+    labels: {{com.flotilla.update: start-first}}
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+  migrate: {{image: busybox, command: sh -c 'echo {version} >/data/schema', volumes: ['data:/data']}}"
+        )
+    };
+    let project = Project::new(&cluster, "shop", &file("v1"))?;
+    project.ok("up -d")?;
+    project.write("compose.yaml", &file("v2"))?;
+    project.ok("up -d")?;
+    let web = "inspect -f '{{.Id}} {{.State.Status}}' shop-web-1";
+    let before = cluster.ok(web)?;
+    assert_contains(
+        &cluster.flotilla("rollback shop")?.error_text()?,
+        &["exited with code 4", "unknown schema"],
+    )?;
+    cluster.assert_output(web, &before)?;
+    cluster.assert_output("exec shop-api-1 sh -c 'echo $VERSION'", "v1")?;
+    ensure!(history(&cluster)?.len() == 2, "the failure has a revision");
+    cluster.ok("run --rm -v shop_data:/data busybox sh -c 'echo v1 >/data/schema'")?;
+    assert_contains(
+        &cluster.flotilla("rollback shop")?.ok()?,
+        &["restore revision 1", "as revision 3"],
+    )?;
+    cluster.assert_output("logs shop-web-1", "v1")
+}
+
+fn killed_leader(lab: &Lab) -> Result<()> {
+    let mut managers = Managers::start(lab, 3)?;
+    let leader = managers.leader()?;
+    let follower = (leader + 1) % 3;
+    let shop = Shop::new(
+        managers.docker(follower),
+        1,
+        "services: {web: {healthcheck: {interval: 8s}}}",
+    )?;
+    shop.deploy("v1")?;
+    shop.deploy("v2")?;
+    let served = under_load(&[lab.host(follower).address()], || {
+        thread::scope(|scope| {
+            let rollback = scope.spawn(|| shop.roll_back("", "v1"));
+            wait::until_true("both versions to run", TIMEOUT, || {
+                let all = shop.containers()?;
+                Ok(all.iter().filter(|line| line.contains(" running ")).count() == 2)
+            })?;
+            managers.kill(leader)?;
+            rollback
+                .join()
+                .map_err(|_| anyhow!("the rollback panicked"))?
+                .map(drop)
+        })
+    })?;
+    assert_served(&served, &["v1", "v2"])
+}
+
+/// Compose copies these files into the container after it has created it.
+fn copied_files(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = "services: {app: {image: busybox, command: sleep 600, stop_signal: SIGKILL, restart: always, configs: [a], secrets: [b]}}
+configs: {a: {content: inline-}}
+secrets: {b: {environment: TOKEN}}";
+    let project = Project::new(&cluster, "shop", file)?;
+    project.write(".env", "TOKEN=token")?;
+    project.ok("up -d")?;
+    lab.host_named(&project.node()?)?.power_off()?;
+    cluster.wait_for_output(
+        "exec shop-app-1 cat /a /run/secrets/b",
+        "inline-token",
+        TIMEOUT,
+    )
+}
