@@ -25,8 +25,7 @@ pub fn settled(cluster: &Cluster, services: &[Arc<Service>]) -> Option<Settled> 
     let mut source = Hasher::default();
     for service in services {
         let is_open = service.update.as_ref().is_some_and(|update| {
-            update.state == UpdateState::Paused
-                || (update.state == UpdateState::Updating && !update.is_proven)
+            update.state.is_paused() || (update.state == UpdateState::Updating && !update.is_proven)
         });
         if is_open || cluster.awaits_pre_deploy(service.id) {
             return None;

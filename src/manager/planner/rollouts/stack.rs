@@ -80,7 +80,9 @@ impl Target {
         };
         for (name, saved) in specs {
             let service = current.iter().find(|service| service.name == *name);
-            if service.is_none_or(|service| stack::hash(&service.spec) != saved.version.hash) {
+            if service.is_none_or(|service| {
+                is_paused(service) || stack::hash(&service.spec) != saved.version.hash
+            }) {
                 check_uploads(view, name, saved)?;
                 // Newer credentials are more likely to be valid.
                 let has_auth = service.is_some_and(|service| service.spec.registry_auth.is_some());
@@ -301,11 +303,17 @@ fn action(
     match change {
         ServiceChange::JobRun(_) => Some("run"),
         ServiceChange::NextJobRun(_) => Some("update"),
-        _ if !wanted.pending.is_empty() || service.fallback().is_some() => Some("restart"),
+        _ if !wanted.pending.is_empty() || is_paused(service) => Some("restart"),
         ServiceChange::Tasks(_) | ServiceChange::Rollback { .. } => Some("restart"),
         ServiceChange::Settings(_) => Some("update"),
         ServiceChange::Unchanged(_) => None,
     }
+}
+
+/// Returns true if tasks may have another spec than the service, until a change resumes its update or its rollback.
+fn is_paused(service: &Service) -> bool {
+    let update = service.update.as_ref();
+    update.is_some_and(|update| update.state.is_paused())
 }
 
 fn describe_file(cluster: &Cluster, change: &StackChange) -> Option<PlannedChange> {
