@@ -2,11 +2,14 @@
 //!
 //! **Invariant**: a service has one such job at a time, and one that has a node is never interrupted.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use api_compat::extensions::labels::PRE_DEPLOY;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, ServiceId};
 use flotilla_state::Cluster;
-use flotilla_state::projects::PreDeploy;
+use flotilla_state::projects::{PreDeploy, Rollout};
 
 use super::Failure;
 use crate::view::View;
@@ -25,7 +28,7 @@ pub fn decide(view: &View<'_>, service: ServiceId, command: &PreDeploy) -> Optio
     let Some((job, run)) = command.job else {
         return command
             .due
-            .filter(|_| command.failure.is_none())
+            .filter(|_| command.failure.is_none() && !awaits_update(view.cluster, service))
             .map(Next::Start);
     };
     let what = format!(
@@ -67,7 +70,7 @@ pub fn is_running(cluster: &Cluster, command: &PreDeploy) -> bool {
 }
 
 /// Returns why no task may run a service's spec yet. In a rollout, all updates wait for all commands. New services do not, and
-/// nor do a command's dependencies, because it may need them.
+/// nor do the dependencies of any command, which are updated first.
 pub fn wait_reason(cluster: &Cluster, service: &Service) -> Option<String> {
     let holds_update = |owner: &Service| {
         let Some((_, rollout)) = cluster.rollout_of(owner.id) else {
@@ -78,11 +81,7 @@ pub fn wait_reason(cluster: &Cluster, service: &Service) -> Option<String> {
             .get(&service.id)
             .and_then(|awaited| awaited.before.as_ref());
         before.is_some_and(|before| before.version != service.spec.version)
-            && owner.spec.read().is_ok_and(|spec| {
-                spec.dependencies()
-                    .iter()
-                    .all(|needed| needed.service != service.name)
-            })
+            && !needed_by_commands(cluster, rollout).contains(&service.name)
     };
     let mut due = cluster
         .pre_deploys()
@@ -98,6 +97,44 @@ pub fn wait_reason(cluster: &Cluster, service: &Service) -> Option<String> {
             )
         }))
     })
+}
+
+/// Returns true while a rollout updates a dependency of the service, which must not restart under the command.
+fn awaits_update(cluster: &Cluster, service: ServiceId) -> bool {
+    let Some(((_, rollout), service)) = cluster.rollout_of(service).zip(cluster.service(service))
+    else {
+        return false;
+    };
+    let mut needed = dependencies(service).filter_map(|name| cluster.service_named(&name));
+    needed.any(|other| {
+        let update = other.update.as_ref();
+        other.id != service.id
+            && rollout.awaited.contains_key(&other.id)
+            && update.is_some_and(|it| it.state.is_in_progress() || it.state.is_paused())
+    })
+}
+
+/// Returns the names of the direct and indirect dependencies of a rollout's commands that are due.
+fn needed_by_commands(cluster: &Cluster, rollout: &Rollout) -> BTreeSet<String> {
+    let own = |service: &&Arc<Service>| rollout.awaited.contains_key(&service.id);
+    let ids = rollout.awaited.keys();
+    let owners = ids.filter(|id| cluster.awaits_pre_deploy(**id));
+    let mut open = Vec::from_iter(owners.filter_map(|id| cluster.service(*id)));
+    let mut needed = BTreeSet::new();
+    while let Some(service) = open.pop() {
+        for name in dependencies(service) {
+            let next = cluster.service_named(&name).filter(own);
+            if needed.insert(name) {
+                open.extend(next);
+            }
+        }
+    }
+    needed
+}
+
+fn dependencies(service: &Service) -> impl Iterator<Item = String> {
+    let all = service.spec.read().map(|spec| spec.dependencies());
+    all.into_iter().flatten().map(|needed| needed.service)
 }
 
 #[cfg(test)]
