@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api_compat::swarm::file_spec::{FileSpec, Kind};
+use flotilla_model::RequestId;
 use flotilla_model::admin_api::{PlannedChange, RolloutPlan};
 use flotilla_model::revision::ProjectKey;
 use flotilla_planner::revisions::{self, SavedSpecs};
@@ -36,7 +37,7 @@ impl Projects {
         rollout: Rollout,
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<RolloutPlan, Error>> {
-        Box::pin(async move {
+        Box::pin(self.once(stack, rollout.id, async move {
             let (StackRequest { mut target, files }, mut blobs) = (request, Vec::new());
             for (kind, spec) in files {
                 let known = self
@@ -65,7 +66,7 @@ impl Projects {
             }
             self.core.log_failure(self.record(stack).await);
             self.begin(stack, &target, &rollout, blobs).await
-        })
+        }))
     }
 
     /// Begins a rollback, unless this is a dry run. Without a revision in `rollout`, it restores the previous one.
@@ -75,7 +76,7 @@ impl Projects {
         mut rollout: Rollout,
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<RolloutPlan, Error>> {
-        Box::pin(async move {
+        Box::pin(self.once(project, rollout.id, async move {
             let (is_recorded, cluster) = (self.record(project).await?, self.core.cluster());
             let mut deploys = cluster.deploys_in(&project.name);
             if cluster.rollout(project).is_some()
@@ -117,7 +118,7 @@ impl Projects {
             plan.changes
                 .extend(of_containers.into_iter().map(|service| service.change));
             Ok(plan)
-        })
+        }))
     }
 
     /// Returns the changes that bring a Compose project to these specs.
@@ -135,6 +136,31 @@ impl Projects {
         self.core
             .view(|view| compose::plan(view, project, &current, specs))
             .map_err(Error::Rejected)
+    }
+
+    /// Responds to a request that is repeated after a leader change with the rollout that it has begun, but without its changes.
+    async fn once(
+        &self,
+        project: &ProjectKey,
+        id: RequestId,
+        begin: impl Future<Output = Result<RolloutPlan, Error>>,
+    ) -> Result<RolloutPlan, Error> {
+        let earlier = || {
+            self.core
+                .cluster()
+                .has_begun(project, id)
+                .then(|| RolloutPlan {
+                    id: Some(id.to_string()),
+                    ..RolloutPlan::default()
+                })
+        };
+        if let Some(plan) = earlier() {
+            return Ok(plan);
+        }
+        // A new leader may apply the first attempt only now.
+        Box::pin(begin)
+            .await
+            .or_else(|error| earlier().ok_or(error))
     }
 
     fn preview(

@@ -92,11 +92,18 @@ pub(super) async fn respond(
             // A change runs to completion even if the client disconnects.
             let proxy = Arc::clone(proxy);
             let report = crate::files::report(request.headers());
+            let id = request.extensions().get().copied();
             let work = async move {
                 match operation {
                     Operation::Backup => backup::send(&proxy, transport).await,
                     Operation::DeployStack(name) => {
-                        Box::pin(stacks::deploy(&proxy, name, &body, report?, caller)).await
+                        Box::pin(stacks::deploy(&proxy, name, &body, report?, caller, id)).await
+                    }
+                    Operation::Project(name, operation) => {
+                        Box::pin(projects::perform(
+                            &proxy, &name, operation, &body, caller, id,
+                        ))
+                        .await
                     }
                     operation => perform(&proxy, operation, &query, &body, caller).await,
                 }
@@ -239,10 +246,9 @@ async fn perform(
         Operation::Audit => Box::pin(crate::audit::read_all(proxy, query)).await,
         Operation::Networks => networks::check_all(proxy, query).await,
         Operation::Network(network) => networks::check(proxy, &network, query).await,
-        Operation::Project(name, operation) => {
-            Box::pin(projects::perform(proxy, &name, operation, body, caller)).await
+        Operation::Backup | Operation::DeployStack(_) | Operation::Project(..) => {
+            Err(ApiError::page_not_found())
         }
-        Operation::Backup | Operation::DeployStack(_) => Err(ApiError::page_not_found()),
         Operation::Managers => managers::list(proxy),
         Operation::JoinToken => {
             managers::token(proxy, crate::admin::requests::read_json(body)?, caller).await

@@ -25,6 +25,7 @@ pub(super) async fn perform(
     operation: Project,
     body: &Bytes,
     caller: Caller,
+    request_id: Option<RequestId>,
 ) -> Outcome {
     let manager = &proxy.manager;
     match operation {
@@ -70,7 +71,12 @@ pub(super) async fn perform(
         Project::RollBack => {
             let (request, project): (RollbackRequest, _) =
                 (read_json(body)?, find(proxy, name, &caller).await?);
-            let rollout = new_rollout(&caller, request.revision, request.timeout_seconds)?;
+            let rollout = new_rollout(
+                request_id,
+                &caller,
+                request.revision,
+                request.timeout_seconds,
+            )?;
             let plan = manager
                 .projects
                 .roll_back(&project, rollout, request.dry_run)
@@ -80,7 +86,9 @@ pub(super) async fn perform(
     }
 }
 
+/// A rollout has the ID of a forwarded request, so that the next leader recognises a repeat.
 pub(super) fn new_rollout(
+    request_id: Option<RequestId>,
     caller: &Caller,
     restores: Option<u64>,
     timeout_seconds: Option<u32>,
@@ -92,7 +100,7 @@ pub(super) fn new_rollout(
         ));
     }
     Ok(Rollout::new(
-        RequestId::from_bytes(clock::random_bytes()),
+        request_id.unwrap_or_else(|| RequestId::from_bytes(clock::random_bytes())),
         caller.clone(),
         restores,
         timeout_seconds,

@@ -51,6 +51,7 @@ pub(super) async fn deploy(
     body: &Bytes,
     report: Option<Report>,
     caller: Caller,
+    request_id: Option<RequestId>,
 ) -> Outcome {
     let (request, manager): (StackDeploy, _) = (read_json(body)?, &proxy.manager);
     if manager.cluster().feature_level() < REVISIONS {
@@ -63,7 +64,7 @@ pub(super) async fn deploy(
         is_stack: true,
         team: caller.team.clone(),
     };
-    let rollout = new_rollout(&caller, None, request.timeout_seconds)?;
+    let rollout = new_rollout(request_id, &caller, None, request.timeout_seconds)?;
     let (names, mut specs) = read_services(&stack, &request.services)?;
     let obsolete = obsolete_services(&manager.cluster(), &stack, &request.remove, &names)?;
     if names.is_empty() && !manager.cluster().is_deployed(&stack) {

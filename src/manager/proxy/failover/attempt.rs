@@ -40,14 +40,16 @@ impl Attempt {
 
     /// Reads the attempt from a forwarding manager's headers. Other clients get the ID `new`.
     pub(crate) fn of(headers: &HeaderMap, peer: &Peer, new: RequestId) -> Self {
-        if !peer.is_manager() {
-            return Self::first(new);
-        }
-        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         Self {
-            request: text(REQUEST).and_then(|id| id.parse().ok()).unwrap_or(new),
-            is_repeated: headers.contains_key(REPEATED),
+            request: Self::forwarded_id(headers, peer).unwrap_or(new),
+            is_repeated: peer.is_manager() && headers.contains_key(REPEATED),
         }
+    }
+
+    /// Returns the ID of a request that another manager has forwarded.
+    pub(crate) fn forwarded_id(headers: &HeaderMap, peer: &Peer) -> Option<RequestId> {
+        let id = headers.get(REQUEST).filter(|_| peer.is_manager())?;
+        id.to_str().ok()?.parse().ok()
     }
 
     /// Treats a version conflict on a retried update as success if the object already matches the request: an earlier

@@ -198,13 +198,17 @@ async fn change_as_leader(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Forwards an admin API request to the leader, which has the scheduling decisions. Returns `None` if this manager must
-/// handle it. Sets `is_repeated` if an earlier leader may have executed it.
+/// handle it. Sets `is_repeated` if an earlier leader may have executed it. A request that can be repeated gets its
+/// [`RequestId`] as an extension.
 pub(crate) async fn forward_admin_request(
     proxy: &Proxy,
     request: &mut Request<Body>,
     peer: &Peer,
     is_repeated: &mut bool,
 ) -> Option<Outcome> {
+    if let Some(id) = Attempt::forwarded_id(request.headers(), peer) {
+        request.extensions_mut().insert(id);
+    }
     let is_own = request.method() == Method::GET && LOCAL_PATHS.contains(&request.uri().path());
     if proxy.manager.core.is_alone() || peer.is_manager() || is_own || is_link_request(request) {
         return None;
@@ -215,6 +219,7 @@ pub(crate) async fn forward_admin_request(
         Err(error) => return Some(Err(error)),
     };
     let mut attempt = Attempt::first(new_request());
+    request.extensions_mut().insert(attempt.request);
     let is_removal = admin::removes_known_member(proxy, request.method(), request.uri().path());
     let is_step_down = request.uri().path() == format!("{}/step-down", admin_api::MANAGERS);
     let mut contacted = Leader::Nobody;

@@ -102,6 +102,13 @@ impl Cluster {
         self.projects.rollouts.get(project)
     }
 
+    /// Returns true if a rollout is in progress, or is one of the last that have ended.
+    pub fn has_begun(&self, project: &ProjectKey, id: RequestId) -> bool {
+        let history = self.projects.histories.get(project);
+        self.rollout(project).is_some_and(|it| it.id == id)
+            || history.is_some_and(|it| it.outcomes.iter().any(|(ended, _)| *ended == id))
+    }
+
     /// Returns the one that waits for a service.
     pub fn rollout_of(&self, service: ServiceId) -> Option<(&ProjectKey, &Rollout)> {
         self.rollouts()
@@ -232,12 +239,8 @@ pub(crate) fn step(
         .filter(|rollout| rollout.id == id)
         .cloned();
     match (step, current) {
-        (RolloutStep::Begin(rollout, changes), current) => {
-            let history = cluster.projects.histories.get(project);
-            let is_repeated = current.is_some()
-                || history
-                    .is_some_and(|history| history.outcomes.iter().any(|(ended, _)| *ended == id));
-            let outcome = if is_repeated {
+        (RolloutStep::Begin(rollout, changes), _) => {
+            let outcome = if cluster.has_begun(project, id) {
                 Ok(())
             } else {
                 begin(cluster, project, *rollout, &changes)
