@@ -62,6 +62,8 @@ pub struct Container {
     /// The ID of its image.
     pub image_id: String,
     pub(super) command: Vec<String>,
+    /// The line that it prints when it starts.
+    pub prints: Option<String>,
     /// Its labels.
     pub labels: Vec<(String, String)>,
     /// Its memory limit.
@@ -118,6 +120,7 @@ impl Container {
             image: "busybox".to_owned(),
             image_id: render::IMAGE_ID.to_owned(),
             command: vec!["sleep".to_owned(), "1000".to_owned()],
+            prints: None,
             labels: Vec::new(),
             memory_bytes: 0,
             cpu_nanos: 0,
@@ -245,7 +248,9 @@ impl Engine {
             none if none.is_empty() => "no".to_owned(),
             policy => policy,
         };
-        let command = body["Cmd"].as_array();
+        let mut commands = ["Cmd", "Entrypoint"].into_iter();
+        let command =
+            commands.find_map(|field| body[field].as_array().filter(|words| !words.is_empty()));
         let name_servers = limits["Dns"].as_array().into_iter().flatten();
         let container = Container {
             number: next << 16 | number,
@@ -253,6 +258,7 @@ impl Engine {
             image,
             image_id,
             command: command.map_or_else(Vec::new, |words| words.iter().map(text).collect()),
+            prints: crate::output::line_in(body),
             labels: pairs(&body["Labels"]),
             memory_bytes: limits["Memory"].as_u64().unwrap_or_default(),
             cpu_nanos: limits["NanoCpus"].as_u64().unwrap_or_default(),
@@ -309,6 +315,7 @@ impl Engine {
             container.check = container.check.map(HealthCheck::reset);
             container.ports = ports;
         }
+        state.note_start(&id);
         state.mount_events(&id, "mount");
         state.network_events(&id, "connect");
         state.container_event(&id, "start", &[]);
@@ -379,6 +386,9 @@ impl Engine {
         }
         container.has_succeeded |= code == 0;
         let name = container.name.clone();
+        if code == 0 {
+            state.note_success(id);
+        }
         state.end(id, code);
         state.apply_auto_remove(id);
         Some(name)

@@ -16,6 +16,7 @@ mod images;
 mod journal;
 mod keepers;
 mod networks;
+mod output;
 mod ports;
 mod render;
 mod routes;
@@ -37,6 +38,7 @@ pub use containers::{Container, Phase};
 pub use images::Image;
 pub use keepers::KeeperRun;
 pub use networks::{Attachment, Network};
+pub use output::PrintingRun;
 pub use ports::Bound;
 pub use render::Identity;
 pub use routes::{EngineRequest, ResponseBody, error, unversioned};
@@ -81,6 +83,7 @@ struct State {
     subscribers: Vec<mpsc::Sender<Bytes>>,
     waiters: Vec<Waiter>,
     journal: Option<journal::Journal>,
+    printing_runs: Vec<PrintingRun>,
     usage: usage::Usage,
 }
 

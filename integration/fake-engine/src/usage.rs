@@ -55,10 +55,13 @@ impl Engine {
         Ok(format!("{stats}\n"))
     }
 
-    /// Returns a container's log, with timestamps and details. Only a disk check prints something.
+    /// Returns a container's log, with timestamps and details. Only a disk check and a container with `PRINT` print something.
     pub(super) fn log(&self, reference: &str) -> Result<String, ApiError> {
         let state = self.lock();
         let container = state.resolve_container(reference)?;
+        if let Some((line, started)) = container.prints.as_ref().zip(container.started) {
+            return Ok(format!("{}  {line}\n", timestamp(started)));
+        }
         if container.command != [disk_check::COMMAND] || container.phase != Phase::Exited {
             return Ok(String::new());
         }
