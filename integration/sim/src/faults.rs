@@ -100,6 +100,14 @@ pub enum Effect {
     Deployed,
     /// Compose learned that its deploy was rolled back.
     RolledBack,
+    /// A Compose project was rolled back to a revision.
+    RestoredProject,
+    /// A stack was deployed as a whole.
+    DeployedStack,
+    /// The deploy of a stack failed, and was undone.
+    RevertedStack,
+    /// A stack was rolled back to a revision.
+    RestoredStack,
     /// A message between managers was lost or duplicated at random.
     DisturbedMessage,
     /// A message between managers was dropped by a partition.
@@ -157,6 +165,10 @@ impl Effect {
             Self::MovedVolume,
             Self::Deployed,
             Self::RolledBack,
+            Self::RestoredProject,
+            Self::DeployedStack,
+            Self::RevertedStack,
+            Self::RestoredStack,
         ];
         if managers > 1 {
             expected.extend([

@@ -166,13 +166,20 @@ pub(super) fn is_created(volume: &Volume) -> bool {
     )
 }
 
-/// Reports the deferred jobs of ready nodes. A settled cluster has none.
+/// Reports the deferred jobs of ready nodes, the rollouts and the jobs of pre-deploy commands. A settled cluster has none.
 pub(super) fn unfinished(now: &Cluster) -> Vec<String> {
     let ready = now.nodes().filter(|node| node.is_ready());
     let jobs =
         ready.flat_map(|node| deferred::deferred_on(now, node.id).map(move |job| (node, job)));
-    jobs.map(|(node, job)| format!("{job:?} is still pending on {}", node.name))
-        .collect()
+    let jobs = jobs.map(|(node, job)| format!("{job:?} is still pending on {}", node.name));
+    let rollouts = now
+        .rollouts()
+        .map(|(project, _)| format!("the rollout of {project} has not ended"));
+    let commands = now
+        .pre_deploys()
+        .filter(|(_, command)| command.job.is_some() || command.failure.is_none())
+        .map(|(id, command)| format!("the pre-deploy command of {id} has not ended: {command:?}"));
+    jobs.chain(rollouts).chain(commands).collect()
 }
 
 /// Returns the name of a node, or its ID if it is gone.

@@ -6,7 +6,7 @@ use api_compat::extensions::labels;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Client, Reply, filter, nanos};
+use super::{Client, Reply, filter, nanos, release_variable};
 
 /// The project's name. Other clients leave containers with its prefix alone.
 pub(crate) const COMPOSE_PROJECT: &str = "ops-app";
@@ -23,6 +23,8 @@ pub(crate) struct Release {
     /// A writable volume makes the old containers stop first.
     pub(crate) has_volume: bool,
     pub(crate) cpus: f64,
+    /// The containers write their version to their logs.
+    pub(crate) prints: bool,
 }
 
 /// What the containers of a release do.
@@ -168,6 +170,7 @@ impl Release {
             behaviour: Behaviour::Healthy,
             has_volume: false,
             cpus: 0.0,
+            prints: false,
         }
     }
 
@@ -179,7 +182,7 @@ impl Release {
             Behaviour::Unhealthy => ("100000", check("false")),
             Behaviour::Exits => ("0.5", check("false")),
         };
-        json!({
+        let mut body = json!({
             "Image": "busybox",
             "Cmd": ["sleep", seconds],
             "Healthcheck": check,
@@ -198,7 +201,11 @@ impl Release {
                 "PortBindings": {"80/tcp": [{"HostPort": COMPOSE_PORT.to_string()}]},
                 "Binds": Vec::from_iter(self.has_volume.then(|| format!("{COMPOSE_PROJECT}-data:/data"))),
             },
-        })
+        });
+        if self.prints {
+            body["Env"] = json!([release_variable(self.version)]);
+        }
+        body
     }
 }
 

@@ -21,7 +21,9 @@ mod files;
 mod images;
 mod networks;
 mod prunes;
+mod rollouts;
 mod services;
+mod stacks;
 mod volumes;
 
 pub(super) use compose::{
@@ -29,6 +31,7 @@ pub(super) use compose::{
 };
 pub(super) use files::PATHS;
 pub(super) use services::{ServiceMode, ServiceOptions};
+pub(super) use stacks::{DATA_LABEL, Stack};
 
 /// The response timeout, longer than a manager ever needs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(400);
@@ -68,6 +71,14 @@ impl Reply {
     pub(super) fn created_id(&self) -> Option<String> {
         match self {
             Self::Received(status, body) if status.is_success() => id(body),
+            _ => None,
+        }
+    }
+
+    /// Returns the body of a response with the status 200.
+    pub(super) fn body(&self) -> Option<&[u8]> {
+        match self {
+            Self::Received(StatusCode::OK, body) => Some(body),
             _ => None,
         }
     }
@@ -543,6 +554,11 @@ impl Client {
 /// Returns the query parameter for one filter. `value` must need no percent-encoding.
 pub(super) fn filter(key: &str, value: &str) -> String {
     format!("filters=%7B%22{key}%22%3A%5B%22{value}%22%5D%7D")
+}
+
+/// Returns the variable that makes a container print its release.
+fn release_variable(release: u64) -> String {
+    format!("PRINT=release {release}")
 }
 
 pub(super) fn nanos(cpus: f64) -> u64 {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use api_compat::extensions::labels::{EXCLUSIVE, SCHEDULE};
+use api_compat::extensions::labels::{EXCLUSIVE, PRE_DEPLOY, SCHEDULE, STACK};
+use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::ServiceSpec;
 use fake_engine::checker::Action;
 use fake_engine::checker::services::{MARK, Service, ServiceAction, ServiceListing, Task};
@@ -11,7 +12,7 @@ use http::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Client, Reply, nanos};
+use super::{Client, Reply, nanos, release_variable};
 use crate::isolation::limits::is_barred;
 
 /// Swarm mode's default task history limit per slot.
@@ -48,6 +49,16 @@ pub(crate) struct ServiceOptions {
     pub(crate) every: Option<u8>,
     /// A slot never runs two tasks at once.
     pub(crate) exclusive: bool,
+    /// The ingress port that it publishes.
+    pub(crate) ingress: Option<u16>,
+    /// The stack that it belongs to.
+    pub(crate) stack: Option<String>,
+    /// The release that its tasks print.
+    pub(crate) release: Option<u64>,
+    /// The names of its secrets and configs. Only the deploy of a stack resolves them.
+    pub(crate) files: Vec<(Kind, String)>,
+    /// Further labels.
+    pub(crate) labels: Vec<(String, String)>,
 }
 
 /// The mode of a service.
@@ -81,11 +92,16 @@ impl ServiceOptions {
             on_failure: "pause".to_owned(),
             every: None,
             exclusive: false,
+            ingress: None,
+            stack: None,
+            release: None,
+            files: Vec::new(),
+            labels: Vec::new(),
         }
     }
 
     /// Returns the request body. `mark` identifies this spec.
-    fn body(&self, mark: &str) -> Value {
+    pub(super) fn body(&self, mark: &str) -> Value {
         let mode = match self.kind {
             ServiceMode::Replicas(replicas) => json!({"Replicated": {"Replicas": replicas}}),
             ServiceMode::Global => json!({"Global": {}}),
@@ -99,6 +115,9 @@ impl ServiceOptions {
             let (protocol, mode) = ("tcp", "host");
             json!({"Protocol": protocol, "TargetPort": 80, "PublishedPort": port, "PublishMode": mode})
         });
+        let ingress = self.ingress.iter();
+        let ports =
+            ports.chain(ingress.map(|port| json!({"TargetPort": 80, "PublishedPort": port})));
         let networks = self.networks.iter().map(|name| json!({ "Target": name }));
         let change = json!({
             "Parallelism": self.parallelism,
@@ -146,7 +165,34 @@ impl ServiceOptions {
             body["UpdateConfig"] = change;
             body["RollbackConfig"] = back;
         }
+        for (name, value) in &self.labels {
+            body["Labels"][name] = json!(value);
+        }
+        if let Some(stack) = &self.stack {
+            body["Labels"][STACK] = json!(stack);
+            body["TaskTemplate"]["ContainerSpec"]["Labels"] = json!({ STACK: stack });
+        }
+        let container = &mut body["TaskTemplate"]["ContainerSpec"];
+        if let Some(release) = self.release {
+            container["Env"] = json!([release_variable(release)]);
+        }
+        for (kind, field) in [(Kind::Secret, "Secret"), (Kind::Config, "Config")] {
+            let names = self.files.iter().filter(|(of, _)| *of == kind);
+            let references = Vec::from_iter(names.map(|(_, name)| {
+                let file = json!({"Name": name, "UID": "0", "GID": "0", "Mode": 0o444});
+                json!({format!("{field}Name"): name, "File": file})
+            }));
+            if !references.is_empty() {
+                container[format!("{field}s")] = references.into();
+            }
+        }
         body
+    }
+
+    /// Gives the service a pre-deploy command that runs `sleep` or `fail` for some seconds.
+    pub(crate) fn set_pre_deploy(&mut self, program: &str, seconds: &str) {
+        let command = json!([program, seconds]).to_string();
+        self.labels.push((PRE_DEPLOY.to_owned(), command));
     }
 }
 

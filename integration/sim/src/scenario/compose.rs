@@ -57,6 +57,7 @@ fn read_options(version: &str, options: &[&str]) -> Option<(Release, Option<Inte
         match option.split_once('=').unwrap_or((option, "")) {
             ("replicas", count) => release.replicas = count.parse().ok()?,
             ("cpus", count) => release.cpus = count.parse().ok()?,
+            ("prints", "") => release.prints = true,
             ("volume", "") => release.has_volume = true,
             ("unchecked", "") => release.behaviour = Behaviour::Unchecked,
             ("sick", "") => release.behaviour = Behaviour::Unhealthy,

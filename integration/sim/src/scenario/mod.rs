@@ -10,12 +10,16 @@
 //! | command | effect |
 //! | --- | --- |
 //! | `engines 2`, `cpus 4`, `managers 3` | in the first block: the number of engines, CPUs per engine and managers |
+//! | `quiet` | in the first block: leaves what the state and the engines do out of the output |
 //! | `advance 5s` | advances the clock |
 //! | `set-clock +7200s`, `set-clock -5s 2` | makes the clocks of all managers jump, or that of one |
 //! | `running` | prints the running containers, read directly from the engines |
 //! | `reads` | prints the number of container lists and inspects that all engines have got since the last `reads` |
 //! | `write data text` | writes to a volume that a running container mounts |
 //! | `data data` | prints a volume's contents on each engine |
+//! | `releases` | prints the release of each service's spec and of its running containers, and its secrets and configs |
+//! | `timeline` | prints the starts and the successful exits of all tasks that have a release, in their order |
+//! | `snapshot` | checks that a snapshot of the state restores the same state |
 //! | `protect-work` | makes `check` fail if a container that runs now is restarted although its host has not failed |
 //! | `check` | clears all faults, lets the cluster settle and runs the checker |
 //!
@@ -31,6 +35,10 @@
 //! | `service scale web 5`, `service rollback web`, `service rm web`, `service ps web` | as in the Docker CLI |
 //! | `compose up 2 OPTIONS`, `compose down` | the requests of Compose, for version 2 of a service with a route |
 //! | `compose show` | prints its containers as the engines have them, and whether the ingress routes to them |
+//! | `stack deploy shop 2 OPTIONS + web OPTIONS + db OPTIONS` | deploys release 2 of a stack with these services, and waits |
+//! | `rollback shop [REVISION] OPTIONS` | rolls a stack or a project back, and waits |
+//! | `rollout shop`, `rollout-status shop` | waits for the latest rollout, or requests its state once |
+//! | `kept-logs shop` | prints the logs of the replaced containers |
 //! | `POST /volumes/create {"Name":"data"}` | sends any request |
 //! | `GET /networks -> Name Driver` | also prints these fields of each element of the response; `.` prints all |
 //! | `as admin inspect web` | sends a request as this client; with three managers, `admin` uses the third |
@@ -41,8 +49,10 @@
 //! `port=any`, `image=it:1`, `rm`, `restart` (the policy `unless-stopped`), `always` (that policy), `project=shop`,
 //! `exclusive`, and `leaves-data` (reschedule from a lost node without the volumes).
 //!
-//! Compose options: `replicas=3`, `cpus=1`, `volume`; `unchecked`, `sick` or `exits` instead of a health check that passes; and
-//! `killed=4` or `stalled=4`, for a client that ends or pauses for 20 seconds after this many requests.
+//! Compose options: `replicas=3`, `cpus=1`, `volume`, `prints` (its version); `unchecked`, `sick` or `exits` instead of a health
+//! check that passes; and `killed=4` or `stalled=4`, for a client that ends or pauses for 20 seconds after this many requests.
+//!
+//! Options of a rollout: `dry-run`, `detach` and `timeout=10`; for a deploy also `prune`, `secret=key:DATA` and `config=conf:DATA`.
 //!
 //! Service options:
 //!
@@ -50,7 +60,9 @@
 //! - Tasks: `sleep=2`, `fail=2`, `healthy` or `sick` (the health check's result, after 1 s), `cpus=1`, `port=8080`,
 //!   `net=front`, `image=it:1`, `exclusive`.
 //! - Restart policy: `restart=on-failure`, `pause=5s`, `attempts=3`.
-//! - Updates: `order=start-first`, `at-once=2`, `delay=5s`, `on-failure=rollback`.
+//! - Updates: `order=start-first`, `at-once=2`, `delay=5s`, `on-failure=rollback`, `pre-deploy=sleep:2` or `pre-deploy=fail:2`.
+//! - Others: `release=2`, `stack=shop`, `ingress=80`, `label=NAME=VALUE`. In a stack also `secret=key` and `config=conf`; the fake
+//!   engines cannot start tasks with those.
 //!
 //! # Nodes and engines
 //!
@@ -83,6 +95,7 @@
 //! | `boot n1`, `boot managers`, `boot manager 2` | powers them on |
 //! | `kill`, `power-off` | crashes the first manager, which restarts after 2 s |
 //! | `kill-at n1: create`, `power-off-at …` | crashes it at the next step that contains this text |
+//! | `kill-after 20` | crashes it after this many steps |
 //! | `disk-full`, `disk-room` | fills or frees the first manager's disk |
 //! | `webhook up`, `webhook down` | starts alerts and the stored history, with a webhook that accepts or times out |
 //! | `partition-first-manager` | isolates the first manager, which the client uses if there are three, from its peers |
@@ -95,6 +108,7 @@
 //! see [`Fault`]. `CONDITION` is `cut`, `drops-requests`, `drops-responses`, `loss 15%`, `latency 300ms` or `works`.
 
 mod compose;
+mod rollouts;
 mod services;
 mod site;
 
@@ -168,15 +182,27 @@ async fn play_script(script: &str) -> Result<String, String> {
     };
     serving(&world).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let mut played = vec![render_text(&first, &world.steps.take_output())];
+    let is_quiet = first.iter().any(|line| line == "quiet");
+    let output = || {
+        let mut lines = world.steps.take_output();
+        lines.retain(|line| !(is_quiet && is_detail(&world, line)));
+        lines
+    };
+    let mut played = vec![render_text(&first, &output())];
     for block in blocks {
         for line in &block {
             runner.execute(line).await?;
         }
-        played.push(render_text(&block, &world.steps.take_output()));
+        played.push(render_text(&block, &output()));
     }
     world.end().await;
     Ok(played.join("\n"))
+}
+
+/// Returns true for a line of output about the state or about an engine.
+fn is_detail(world: &World, line: &str) -> bool {
+    line.split_once(": ")
+        .is_some_and(|(source, _)| source == "state" || world.host(source).is_some())
 }
 
 /// Crashes the manager at each step of a create. Returns one entry per range of steps with the same outcome.
@@ -341,6 +367,11 @@ impl Runner {
             ["kill"] => self.crash(Crash::Kill).await,
             ["power-off"] => self.crash(Crash::PowerLoss).await,
             ["kill-at", words @ ..] => world.steps.crash_on(words.join(" "), Crash::Kill),
+            ["kill-after", steps] => {
+                let steps: u64 = steps.parse().map_err(|_| "kill-after: not a number")?;
+                let at = world.steps.taken() + steps;
+                world.steps.crash_at(at, Crash::Kill, 0);
+            }
             ["power-off-at", words @ ..] => world.steps.crash_on(words.join(" "), Crash::PowerLoss),
             ["network", words @ ..] => site::network(world, words)?,
             ["blackout"] => world.black_out(),
@@ -358,6 +389,9 @@ impl Runner {
                 world,
                 raft_store::sim::SeededRng::new(0),
             )),
+            ["releases"] => rollouts::show_releases(world),
+            ["timeline"] => rollouts::show_timeline(world),
+            ["snapshot"] => rollouts::check_snapshot(world),
             ["check"] => self.check().await,
             ["node-rm", node] => {
                 let words = self.client.remove_node(node).await.summary();
@@ -510,6 +544,11 @@ impl Runner {
             }
             ["compose", words @ ..] => compose::execute(client, words).await?,
             ["service", words @ ..] => services::execute(client, words).await?,
+            ["stack", "deploy", words @ ..] => self.deploy_stack(words).await?,
+            ["rollback", name, options @ ..] => self.roll_back(name, options).await?,
+            ["rollout", name] => self.follow(name).await,
+            ["rollout-status", name] => self.show_status(name).await,
+            ["kept-logs", name] => self.show_kept_logs(name).await,
             ["network-create", name] => drop(client.create_network(name).await),
             ["network-rm", name] => drop(client.remove_network(name).await),
             ["connect", network, name] => drop(client.connect(network, name).await),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api_compat::swarm::file_spec::Kind;
 use fake_engine::checker::services::Task;
 
 use super::duration;
@@ -61,7 +62,7 @@ fn render_text(name: &str, task: &Task) -> String {
     format!("{slot}{on} {}, to be {}{reason}", task.state, task.desired)
 }
 
-fn parse_options(name: &str, options: &[&str]) -> Result<ServiceOptions, String> {
+pub(super) fn parse_options(name: &str, options: &[&str]) -> Result<ServiceOptions, String> {
     let mut parsed = ServiceOptions::new(name);
     for option in options {
         let read = read_option(&mut parsed, option);
@@ -100,6 +101,19 @@ fn read_option(options: &mut ServiceOptions, option: &str) -> Option<()> {
         Some(("at-once", text)) => options.parallelism = text.parse().ok()?,
         Some(("delay", text)) => options.delay = time(text)?,
         Some(("on-failure", text)) => text.clone_into(&mut options.on_failure),
+        Some(("ingress", text)) => options.ingress = Some(text.parse().ok()?),
+        Some(("stack", text)) => options.stack = Some(text.to_owned()),
+        Some(("release", text)) => options.release = Some(text.parse().ok()?),
+        Some(("secret", text)) => options.files.push((Kind::Secret, text.to_owned())),
+        Some(("config", text)) => options.files.push((Kind::Config, text.to_owned())),
+        Some(("pre-deploy", text)) => {
+            let (program, seconds) = text.split_once(':')?;
+            options.set_pre_deploy(program, seconds);
+        }
+        Some(("label", text)) => {
+            let (name, value) = text.split_once('=')?;
+            options.labels.push((name.to_owned(), value.to_owned()));
+        }
         _ => return None,
     }
     Some(())

@@ -4,6 +4,7 @@
 
 pub(super) mod agents;
 pub(super) mod deploys;
+pub(super) mod releases;
 pub(super) mod services;
 
 use std::sync::{Arc, LazyLock};

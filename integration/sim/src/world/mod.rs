@@ -17,7 +17,9 @@ use std::time::Duration;
 use fake_engine::Identity;
 use fake_engine::checker::restarts::Instance;
 use flotilla_control::Leader;
+use flotilla_model::revision::Revision;
 use flotilla_model::{ClusterId, ManagerId, ServiceId};
+use flotilla_planner::revisions::SavedSpecs;
 use flotilla_runtime::spawn::Process;
 use flotilla_state::Cluster;
 use raft_store::Store;
@@ -231,6 +233,12 @@ impl World {
             self.steps.faults.count(Effect::NewTerm);
             process.enter(async { manager.begin_term() }).await;
         }
+    }
+
+    /// Has the leader decrypt the specs of a revision, which no request returns.
+    pub(super) async fn specs_of(&self, revision: &Revision) -> Option<SavedSpecs> {
+        let manager = self.with_leader(|server| Arc::clone(&server.manager))?;
+        manager.projects.specs_of(revision).await.ok()
     }
 
     /// Fills or frees the first manager's disk.

@@ -1,32 +1,40 @@
 //! Compose deploys good and broken releases of a service with a route. It may be killed or stall after any request.
+//! Between its runs, an operator sometimes rolls the project back.
 //!
-//! **Invariant**: in the end, all replicas run one good version, which is not older than the last one that `up` confirmed.
+//! **Invariant**: in the end, all replicas run one good version: the last one that `up` or a rollback confirmed, or one that
+//! was tried since.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flotilla_model::admin_api::RollbackRequest;
 use raft_store::sim::SeededRng;
 use tokio::time::sleep;
 
+use super::rollouts::{self, Outcome};
 use super::{Phase, Workload};
 use crate::agents::require;
 use crate::client::{Behaviour, COMPOSE_PROJECT, Client, Compose, Interruption, Release};
 use crate::faults::Effect;
 use crate::focus::one_of;
-use crate::seed::{eventually, millis};
+use crate::seed::{eventually, millis, serving};
 use crate::snapshot::deploys::{replicas, routed};
 
 /// The number of requests in an `up` that replaces both replicas.
 const REQUESTS: u64 = 12;
 /// The time within which every ingress has the routes of a deploy, without faults.
 const ROUTING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time within which a rollback has ended whose response was lost.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_mins(15);
 const LAST_VERSION: u64 = 100;
 
 pub(super) struct Deploys {
     client: Client,
     /// The versions that may run in the end.
     acceptable: RefCell<BTreeSet<u64>>,
+    /// The good versions so far.
+    good: RefCell<BTreeSet<u64>>,
 }
 
 impl Deploys {
@@ -34,11 +42,16 @@ impl Deploys {
         Self {
             client,
             acceptable: RefCell::default(),
+            good: RefCell::default(),
         }
     }
 
     async fn up(&self, release: Release, interruption: Option<Interruption>) -> Result<(), String> {
         let steps = &self.client.world.steps;
+        let release = Release {
+            prints: true,
+            ..release
+        };
         steps.note(format!("compose: up {release:?} {interruption:?}"));
         let outcome = Compose::new(&self.client, interruption).up(release).await;
         let mut acceptable = self.acceptable.borrow_mut();
@@ -47,10 +60,40 @@ impl Deploys {
         }
         if matches!(release.behaviour, Behaviour::Healthy | Behaviour::Unchecked) {
             acceptable.insert(release.version);
+            self.good.borrow_mut().insert(release.version);
         } else if acceptable.is_empty() {
             steps.record_violation(format!("up has confirmed {release:?}"));
         }
         outcome
+    }
+
+    /// Rolls the project back, and waits until that has ended. Returns `None` if the dry run has failed.
+    async fn roll_back(&self, request: RollbackRequest) -> Result<Option<Outcome>, String> {
+        let (client, world) = (&self.client, &self.client.world);
+        let Some((request, version)) =
+            rollouts::plan_rollback(client, COMPOSE_PROJECT, request).await
+        else {
+            return Ok(None);
+        };
+        let plan = client.roll_back(COMPOSE_PROJECT, &request).await;
+        let outcome = rollouts::outcome(client, COMPOSE_PROJECT, plan).await?;
+        match outcome {
+            Outcome::Succeeded => drop(self.acceptable.replace([version].into())),
+            // As in an `up`, a request that has failed may have completed the update.
+            Outcome::Failed(_) | Outcome::Unknown(_) => {
+                self.acceptable.borrow_mut().insert(version);
+            }
+            Outcome::Refused(_) => {}
+        }
+        let has_ended = || {
+            world.fatal_error().is_some()
+                || (world.serves() && world.seen().rollouts().all(|(project, _)| project.is_stack))
+        };
+        eventually(ROLLBACK_TIMEOUT, || {
+            require(has_ended(), "a rollback does not end")
+        })
+        .await?;
+        Ok(Some(outcome))
     }
 
     fn check_whole(&self) -> Result<(), String> {
@@ -79,8 +122,12 @@ impl Deploys {
 }
 
 impl Workload for Deploys {
+    /// Few deploys succeed during faults, and a rollback needs two revisions.
     fn deploy(&self) -> Phase<'_> {
-        Box::pin(self.up(Release::new(1), None))
+        Box::pin(async {
+            self.up(Release::new(0), None).await?;
+            self.up(Release::new(1), None).await
+        })
     }
 
     fn exercise(&self, mut rng: SeededRng) -> Phase<'_> {
@@ -114,6 +161,14 @@ impl Workload for Deploys {
                     Err(error) if error.contains("rolled back") => faults.count(Effect::RolledBack),
                     Err(_) => {}
                 }
+                if rng.below(3) == 0 {
+                    sleep(millis(&mut rng, 8000)).await;
+                    serving(&self.client.world).await;
+                    let outcome = self.roll_back(rollouts::draw_rollback(&mut rng)).await?;
+                    if outcome == Some(Outcome::Succeeded) {
+                        faults.count(Effect::RestoredProject);
+                    }
+                }
             }
             Ok(())
         })
@@ -123,7 +178,9 @@ impl Workload for Deploys {
         Box::pin(async {
             self.check_whole()?;
             self.up(Release::new(LAST_VERSION), None).await?;
-            eventually(ROUTING_TIMEOUT, || self.check_whole()).await
+            eventually(ROUTING_TIMEOUT, || self.check_whole()).await?;
+            let good = self.good.borrow().clone();
+            rollouts::check_revisions(&self.client, COMPOSE_PROJECT, &good).await
         })
     }
 }

@@ -10,7 +10,9 @@ mod deploys;
 mod disks;
 mod image_collection;
 mod rebalancing;
+mod rollouts;
 mod shutdown;
+mod stacks;
 mod uploads;
 mod volume_moves;
 
@@ -56,13 +58,15 @@ pub enum Feature {
     VolumeMoves,
     /// Managers are restarted gracefully.
     GracefulShutdown,
-    /// Compose deploys good and broken releases, and is sometimes killed.
+    /// Compose deploys good and broken releases, and is sometimes killed. An operator rolls some of them back.
     Deploys,
+    /// A stack with a pre-deploy command gets good and broken releases, and is rolled back.
+    Stacks,
 }
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Rebalancing,
         Self::Agents,
         Self::KeyRotation,
@@ -74,6 +78,7 @@ impl Feature {
         Self::VolumeMoves,
         Self::GracefulShutdown,
         Self::Deploys,
+        Self::Stacks,
     ];
 
     /// Draws the features of a seed. Most seeds have few, which is cheap, and some have nearly all.
@@ -115,6 +120,7 @@ impl Feature {
             Self::VolumeMoves => Box::new(volume_moves::VolumeMoves::new(client)),
             Self::GracefulShutdown => Box::new(shutdown::GracefulShutdown(client)),
             Self::Deploys => Box::new(deploys::Deploys::new(client)),
+            Self::Stacks => Box::new(stacks::Stacks::new(client)),
         }
     }
 }
@@ -181,7 +187,7 @@ impl Features {
 
     /// Returns true if a workload runs a service.
     pub(super) fn has_services(&self) -> bool {
-        self.has(Feature::Agents) || self.has(Feature::Autoscaling)
+        self.has(Feature::Agents) || self.has(Feature::Autoscaling) || self.has(Feature::Stacks)
     }
 
     /// Sets all features up.
