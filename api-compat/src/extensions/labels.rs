@@ -481,8 +481,9 @@ mod tests {
         check("com.flotilla.scale.cpu", "it applies to services");
         check("com.flotilla.volume", "it applies to volumes");
         let all = "valid container labels are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
-                   com.flotilla.entry, com.flotilla.update, com.flotilla.deploy-keys, com.flotilla.on-node-loss, \
-                   com.flotilla.on-unhealthy, com.flotilla.min-available, com.flotilla.exclusive, com.flotilla.socket, \
+                   com.flotilla.entry, com.flotilla.update, com.flotilla.deploy-keys, com.flotilla.local-edits, \
+                   com.flotilla.on-node-loss, com.flotilla.on-unhealthy, \
+                   com.flotilla.min-available, com.flotilla.exclusive, com.flotilla.socket, \
                    com.flotilla.http, com.flotilla.route, com.flotilla.port, com.flotilla.tls, com.flotilla.backend-protocol, \
                    com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, com.flotilla.drain, \
                    com.flotilla.resource.NAME";
@@ -500,8 +501,8 @@ mod tests {
         let expected = "the label com.flotilla.min-available would have no effect on a service: valid service labels are \
                         com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.backend-protocol, \
                         com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, \
-                        com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
-                        com.flotilla.exclusive, com.flotilla.socket, com.flotilla.resource.NAME";
+                        com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, \
+                        com.flotilla.pre-deploy, com.flotilla.scale, com.flotilla.exclusive, com.flotilla.socket, com.flotilla.resource.NAME";
         assert_eq!(actual, Err(expected.to_owned()));
     }
 
