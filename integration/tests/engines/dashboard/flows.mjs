@@ -161,6 +161,24 @@ await run({
     await me.sees(/Running 3\/3.*COLOUR\s+green\s+blue/);
   },
 
+  async "a stack shows its revisions and routes, and the target before it is rolled back"() {
+    const quick = "--no-resolve-image --stop-grace-period 0s --update-monitor 1ms";
+    const labels = "-l com.docker.stack.namespace=blog -l com.flotilla.route=blog.test";
+    await lab(`docker service create -d --name blog_web ${quick} ${labels} -p ${await freePort()}:80 -e COLOUR=blue busybox sleep 900`);
+    await me.open("service?name=blog_web");
+    await me.sees("Running 1/1.*Routes blog.test");
+    await lab("docker service update -d --env-add COLOUR=green blog_web");
+    await me.open("project?name=blog");
+    await me.sees(/Routes to blog_web: blog.test.*Revisions.*2\s.*variable COLOUR.*1\s.*blog_web: created/);
+    await me.follow("Roll back to 1");
+    await me.sees(/Roll stack blog back to revision 1.*service blog_web\s+restart\s+variable COLOUR/);
+    await me.press("Roll back");
+    await me.sees("rollback to 1");
+    await me.open("service?name=blog_web");
+    await me.sees(/blog_web.1\s+running[^\n]*\s3\n/);
+    await lab("docker service rm blog_web");
+  },
+
   async "a command with shell syntax runs in a shell, and its service is edited"() {
     await fillInCreate({ Name: "hello", Command: "echo hello; sleep 10" });
     await me.sees("docker service create.*sh -c 'echo hello; sleep 10'");

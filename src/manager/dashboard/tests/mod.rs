@@ -266,7 +266,16 @@ fn service_page_shows_progress() {
         };
         check("service", &page(Role::All));
         let forms = |role| page(role).html("test", role, "").matches("<form").count();
-        assert_eq!([Role::Look, Role::Operate, Role::All].map(forms), [0, 3, 4]);
+        assert_eq!([Role::Look, Role::Operate, Role::All].map(forms), [0, 2, 3]);
+        let offers_rollback = |role| {
+            page(role)
+                .html("test", role, "")
+                .contains("roll-back?name=api")
+        };
+        assert_eq!(
+            [Role::Look, Role::Operate].map(offers_rollback),
+            [false, true]
+        );
         check("services", &lists::services(view, &Search::default()));
     });
 }
