@@ -15,11 +15,12 @@ use flotilla_model::revision::{ProjectKey, ServiceVersion};
 use flotilla_model::{ContainerId, Digest, Placement, TeamName};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{SavedService, SavedSpecs, Settled};
 use crate::deploys::{requests, service_containers, was_stopped};
 use crate::scheduler::successor::predecessor_in;
-use crate::view::View;
+use crate::view::{View, is_anonymous};
 
 /// After this time, an unstarted container no longer means that more are being created.
 const CREATE_TIME: SignedDuration = SignedDuration::from_mins(10);
@@ -44,6 +45,8 @@ pub struct SavedReplica {
     pub ids: Vec<ContainerId>,
     /// False if it had done its work and exited.
     pub runs: bool,
+    /// The anonymous volumes in the `Mounts` of its inspect response.
+    pub mounts: Vec<Value>,
     /// Its encoded create spec.
     pub create_spec: String,
 }
@@ -57,8 +60,37 @@ pub struct SpecParts<'a> {
     pub image_id: Option<String>,
     /// A hash of the files that Compose has copied into it.
     pub copies: Digest,
+    /// See [`SavedReplica::mounts`].
+    pub mounts: Vec<Value>,
     /// The whole spec.
     pub encoded: String,
+}
+
+impl Replica {
+    /// Returns true if it has done its work and exited.
+    fn has_completed(&self) -> bool {
+        self.container.exit_code() == Some(0)
+            && !was_stopped(&self.container)
+            && !self.placement.if_lost.restarts
+    }
+}
+
+/// Returns the services of a project that have completed since its latest revision, which has to describe it.
+pub fn newly_completed(view: &View<'_>, project: &ProjectKey) -> BTreeSet<String> {
+    let (completed, others): (Vec<_>, Vec<_>) = replicas(view, project)
+        .into_iter()
+        .partition(Replica::has_completed);
+    let mut names = BTreeSet::from_iter(completed.into_iter().map(|replica| replica.service));
+    let known = view
+        .cluster
+        .revisions(project)
+        .last()
+        .into_iter()
+        .flat_map(|latest| &latest.completed);
+    for name in others.iter().map(|replica| &replica.service).chain(known) {
+        names.remove(name);
+    }
+    names
 }
 
 /// Returns the containers of a project that Compose sees, by name. Jobs are left out, because a rollback must not repeat them.
@@ -97,9 +129,9 @@ pub fn unobserved<'a>(view: &View<'a>, project: &ProjectKey) -> Option<&'a Strin
             .placement_named(name)
             .filter(|placement| placement.team == project.team);
         placement.is_some_and(|placement| {
-            placement
-                .container
-                .is_none_or(|id| view.inventory.get(&id).is_none())
+            let container = placement.container.and_then(|id| view.inventory.get(&id));
+            // The placeholder for a container of a node that has never synced has neither an image nor its labels.
+            container.is_none_or(|container| container.image().is_none())
         })
     })
 }
@@ -159,7 +191,7 @@ pub fn save(replica: &Replica, spec: SpecParts<'_>) -> Result<SavedService, ApiE
     ]);
     let requested = wanted
         .label(labels::REQUESTED)
-        .and_then(|record| serde_json::from_str::<serde_json::Value>(record).ok());
+        .and_then(|record| serde_json::from_str::<Value>(record).ok());
     Ok(SavedService {
         version: ServiceVersion {
             hash: Hasher::of(identity.to_string()),
@@ -183,12 +215,20 @@ pub fn save(replica: &Replica, spec: SpecParts<'_>) -> Result<SavedService, ApiE
                 .copied()
                 .chain([container.id])
                 .collect(),
-            runs: container.exit_code() != Some(0)
-                || was_stopped(container)
-                || placement.if_lost.restarts,
+            runs: !replica.has_completed(),
+            mounts: spec.mounts,
             create_spec: spec.encoded,
         }],
     })
+}
+
+/// Returns the anonymous volumes in the `Mounts` of a container's inspect response.
+pub fn anonymous_mounts(inspected: &[u8]) -> Vec<Value> {
+    let inspected: Value = serde_json::from_slice(inspected).unwrap_or_default();
+    let all = inspected["Mounts"].as_array().into_iter().flatten();
+    all.filter(|mount| mount["Name"].as_str().is_some_and(is_anonymous))
+        .cloned()
+        .collect()
 }
 
 /// Joins the replicas of each service. Returns `None` if a service has several versions.
