@@ -5,9 +5,9 @@ use std::time::Duration;
 use api_compat::swarm::pre_deploy::job_spec;
 use flotilla_model::revision::{Author, ProjectKey};
 use flotilla_model::{RequestId, Service, ServiceId};
-use flotilla_planner::rollouts::Failure;
 use flotilla_planner::rollouts::pre_deploy::{self, Next};
 use flotilla_planner::rollouts::progress::{self, Verdict};
+use flotilla_planner::rollouts::{Failure, images};
 use flotilla_runtime::clock;
 use flotilla_state::projects::{PreDeployStep, Rollout, RolloutStep};
 use flotilla_state::{Cluster, Command};
@@ -135,6 +135,11 @@ impl Projects {
             reason = reason.lines().next(),
             "rolling back a stack"
         );
+        // The update itself may have pulled a tag.
+        for (service, text) in self.core.view(|view| images::pinned_specs(view, rollout)) {
+            self.step(stack, rollout, RolloutStep::Pin(service, text))
+                .await?;
+        }
         self.step(stack, rollout, RolloutStep::Revert(reason)).await
     }
 

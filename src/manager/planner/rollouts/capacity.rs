@@ -4,35 +4,44 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::swarm::service_spec::Mode;
-use flotilla_model::{Caller, ServiceId};
+use flotilla_model::{Caller, Service, ServiceId};
 use flotilla_state::ServiceChange;
 use flotilla_state::projects::{Draft, StackChange};
 
 use crate::autoscaling::capacity::Observed;
-use crate::scheduler::{ReplicaObstacle, ScaleUpSimulation};
+use crate::scheduler::{Eligibility, ReplicaObstacle, ScaleUpSimulation};
 use crate::view::{Image, View};
 
 /// Limits the time that an estimate takes.
 const MAX_REPLICAS: u64 = 1000;
 
-/// Returns why tasks would find no node, by the name of their service. Only replicated services are checked.
+/// Returns why tasks would find no node, by the name of their service. Of a global service, only the constraints are checked.
 pub fn obstacles(
     nodes: &impl Observed,
     draft: &Draft,
     caller: &Caller,
 ) -> BTreeMap<String, String> {
     let mut simulation = ScaleUpSimulation::new(Arc::new(draft.cluster.clone()), caller.clone());
-    let mut wanted = Vec::new();
+    let (mut wanted, mut obstacles) = (Vec::new(), BTreeMap::new());
     for id in draft.changes.iter().filter_map(changed_service) {
         let service = draft.cluster.service(id);
         match service.and_then(|service| Some((service, service.spec.read().ok()?.mode))) {
             Some((service, Mode::Replicated { replicas })) => wanted.push((service, replicas)),
-            Some(_) => continue,
+            Some((service, mode)) => {
+                if matches!(mode, Mode::Global | Mode::GlobalJob)
+                    && !nodes.with_view(|view| has_eligible_node(view, service))
+                {
+                    obstacles.insert(
+                        service.name.clone(),
+                        "no node meets its constraints".to_owned(),
+                    );
+                }
+                continue;
+            }
             None => {}
         }
         simulation.stop_outdated(id);
     }
-    let mut obstacles = BTreeMap::new();
     for (service, replicas) in wanted {
         // A missing image will be pulled.
         let image = nodes
@@ -59,9 +68,19 @@ pub fn obstacles(
     obstacles
 }
 
+fn has_eligible_node(view: &View<'_>, service: &Service) -> bool {
+    service.spec.read().is_ok_and(|spec| {
+        let eligibility = Eligibility::new(&spec.task.placement);
+        view.cluster
+            .nodes()
+            .any(|node| eligibility.fits(view, node.id))
+    })
+}
+
 fn changed_service(change: &StackChange) -> Option<ServiceId> {
     match change {
         StackChange::Update(_, ServiceChange::Unchanged(_))
+        | StackChange::Pin(..)
         | StackChange::Rotate(_)
         | StackChange::Reinstate(_)
         | StackChange::RemoveLater(_) => None,

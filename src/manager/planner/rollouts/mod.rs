@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | [`stack`] | the changes with which a stack's rollout begins |
 //! | [`capacity`] | whether its tasks will fit |
+//! | [`images`] | which image a restored service gets |
 //! | [`pre_deploy`] | when a service's migration runs, and what waits for it |
 //! | [`progress`] | whether a stack's rollout has succeeded or failed |
 //! | [`compose`] | the containers that the rollback of a project replaces |
 
 pub mod capacity;
 pub mod compose;
+pub mod images;
 pub mod pre_deploy;
 pub mod progress;
 pub mod stack;

@@ -13,12 +13,12 @@ use flotilla_model::{Protocol, RequestId, Sealed, Service, ServiceId};
 use flotilla_state::projects::{Draft, NewService, Rollout, StackChange};
 use flotilla_state::{Cluster, ServiceChange};
 
-use super::{check_uploads, missing_image};
+use super::{check_uploads, images};
 use crate::access::withdrawn;
 use crate::requests::Error;
 use crate::requests::services::spec_change::{ServiceUpdate, Specs, read};
-use crate::revisions::{SavedService, SavedSpecs, differences, stack};
-use crate::view::{OriginalImage, View, images};
+use crate::revisions::{SavedSpecs, differences, stack};
+use crate::view::View;
 
 /// What a stack is to become.
 #[derive(Debug, Default)]
@@ -81,14 +81,17 @@ impl Target {
         for (name, saved) in specs {
             let service = current.iter().find(|service| service.name == *name);
             if service.is_none_or(|service| {
-                is_paused(service) || stack::hash(&service.spec) != saved.version.hash
+                let now = stack::save(view, service, None);
+                is_paused(service)
+                    || now.version.hash != saved.version.hash
+                    || images::has_other_image(view, &now, saved)
             }) {
                 check_uploads(view, name, saved)?;
                 // Newer credentials are more likely to be valid.
                 let has_auth = service.is_some_and(|service| service.spec.registry_auth.is_some());
                 let registry_auth = saved.registry_auth.clone().filter(|_| !has_auth);
                 target.services.push(TargetService {
-                    spec: with_former_image(view, name, saved)?,
+                    spec: images::restored_spec(view, name, saved)?,
                     registry_auth,
                     pending: Vec::new(),
                 });
@@ -143,6 +146,15 @@ impl Planner<'_> {
         }
         for wanted in &target.services {
             lines.extend(self.add_change(view, &mut draft, rollout, wanted)?);
+        }
+        let pinned = draft
+            .cluster
+            .rollout(self.stack)
+            .map(|begun| images::pinned_specs(view, begun));
+        for (id, text) in pinned.into_iter().flatten() {
+            draft
+                .push(StackChange::Pin(id, text))
+                .map_err(Error::Refused)?;
         }
         Ok((draft, lines))
     }
@@ -328,21 +340,4 @@ fn describe_file(cluster: &Cluster, change: &StackChange) -> Option<PlannedChang
         "rotate",
         String::new(),
     ))
-}
-
-/// Returns a saved spec, with the ID of its image if the tag has moved since.
-fn with_former_image(
-    view: &View<'_>,
-    name: &str,
-    saved: &SavedService,
-) -> Result<String, ApiError> {
-    let id = saved
-        .image_id
-        .as_ref()
-        .filter(|_| !saved.image.contains('@'));
-    match id.map(|id| images::original_image(view, &saved.image, id)) {
-        None | Some(OriginalImage::ByName) => Ok(saved.spec.clone()),
-        Some(OriginalImage::ById(id)) => stored_spec::with_image(&saved.spec, &id),
-        Some(OriginalImage::Missing) => Err(missing_image(name, saved)),
-    }
 }

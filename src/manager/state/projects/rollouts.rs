@@ -57,6 +57,8 @@ pub struct Awaited {
 pub enum RolloutStep {
     /// Begins it with all these changes, or with none if one is refused.
     Begin(Box<Rollout>, Vec<StackChange>),
+    /// See [`StackChange::Pin`].
+    Pin(ServiceId, String),
     /// Undoes the changes, for this reason.
     Revert(String),
     /// Ends it, with the reason if it has failed.
@@ -75,6 +77,8 @@ pub enum StackChange {
     Add(NewService),
     /// Updates a service.
     Update(ServiceId, ServiceChange),
+    /// Replaces the text of the spec that a failure restores by one that names the image by its ID, because the tag has moved.
+    Pin(ServiceId, String),
     /// Removes a service once the rollout has succeeded.
     RemoveLater(ServiceId),
     /// Removes a service now. A failure creates the other one in its place.
@@ -216,6 +220,7 @@ impl Draft {
                     await_service(cluster, project, id, Some(before));
                 }
             }
+            StackChange::Pin(id, text) => pin(cluster, project, id, &text),
             StackChange::RemoveLater(id) => {
                 edit(cluster, project, |rollout| rollout.obsolete.insert(id))
             }
@@ -254,6 +259,7 @@ pub(crate) fn step(
             }
             outcome?;
         }
+        (RolloutStep::Pin(service, text), Some(_)) => pin(cluster, project, service, &text),
         (RolloutStep::Revert(reason), Some(rollout)) if rollout.failure.is_none() => {
             revert(cluster, project, rollout, reason)
         }
@@ -263,7 +269,7 @@ pub(crate) fn step(
             &rollout,
             failure.or(rollout.failure.clone()),
         ),
-        (RolloutStep::Revert(_) | RolloutStep::Finish(_), _) => {}
+        (RolloutStep::Pin(..) | RolloutStep::Revert(_) | RolloutStep::Finish(_), _) => {}
     }
     Ok(Change::Deploy)
 }
@@ -293,6 +299,40 @@ fn begin(
         .try_for_each(|change| draft.push(change.clone()))?;
     *cluster = draft.cluster;
     Ok(())
+}
+
+/// The spec keeps its version, so its tasks stay. The service's own copies change too, because it may roll back by itself.
+fn pin(cluster: &mut Cluster, project: &ProjectKey, id: ServiceId, text: &str) {
+    let awaited = cluster
+        .rollout(project)
+        .and_then(|rollout| rollout.awaited.get(&id));
+    let Some(before) = awaited.and_then(|awaited| awaited.before.clone()) else {
+        return;
+    };
+    let replace = |spec: &mut VersionedSpec| {
+        if (spec.version, &spec.text) == (before.version, &before.text) {
+            text.clone_into(&mut spec.text);
+        }
+    };
+    edit(cluster, project, |rollout| {
+        rollout.awaited.get_mut(&id)?.before.as_mut().map(replace)
+    });
+    let version = services::next_change(cluster);
+    services::edit_service(cluster, id, |service| {
+        service.version = version;
+        service
+            .previous
+            .iter_mut()
+            .chain([&mut service.spec])
+            .for_each(replace);
+    });
+    if let Some(old) = cluster
+        .old_specs
+        .get_mut(&(id, before.version))
+        .filter(|old| ***old == before.text)
+    {
+        *old = text.to_owned().into();
+    }
 }
 
 /// Restores all that can be restored, and adds the rest to the reason.
