@@ -9,7 +9,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_control::{CreateSpec, InProgress, Leader, Periodic};
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, ClientRole, ContainerId, RequestId};
-use flotilla_planner::revisions::compose::SavedReplica;
+use flotilla_planner::revisions::compose::{SavedReplica, anonymous_mounts};
 use flotilla_planner::revisions::{self, SavedSpecs};
 use flotilla_planner::rollouts::compose::{self, ServicePlan};
 use flotilla_planner::scheduler::CreateInput;
@@ -259,12 +259,17 @@ impl Rollback {
         let (proxy, caller) = (&self.api.proxy, &self.api.peer.caller);
         let spec = CreateSpec::decode(replica.create_spec.as_bytes())
             .map_err(|error| ApiError::internal(error.to_string()))?;
-        let (name, inspected) = match replaced {
+        let (name, mounts) = match replaced {
             Some(id) => (
                 format!("{:.12}_{}", id.to_string(), replica.name),
-                self.api.get(&format!("/containers/{id}/json")).await?,
+                anonymous_mounts(
+                    &self
+                        .api
+                        .call(Method::GET, &format!("/containers/{id}/json"), None)
+                        .await?,
+                ),
             ),
-            None => (replica.name.clone(), Value::Null),
+            None => (replica.name.clone(), replica.mounts.clone()),
         };
         let team = access::team_of(proxy, caller)?;
         let bytes = proxy.manager.view(|view| {
@@ -274,7 +279,7 @@ impl Rollback {
                 specs,
                 &spec.body,
                 spec.image.as_deref(),
-                &inspected,
+                &mounts,
             )
         })?;
         let request = read_create(

@@ -62,6 +62,8 @@ pub struct Revision {
     pub uploads: BTreeSet<Digest>,
     /// Their secrets and configs.
     pub files: BTreeSet<FileId>,
+    /// The Compose services that have done their work and exited since. A rollback does not run them again.
+    pub completed: BTreeSet<String>,
 }
 
 /// The origin of a revision.

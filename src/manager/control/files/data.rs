@@ -51,8 +51,11 @@ impl Files {
                     );
                 }
             }
+            let checks_of = |(container, mount): &(&Arc<Container>, FileMount)| {
+                edits::checks(&cluster, container, mount)
+            };
             let Some(changed) = &report.changed else {
-                let mut checks: Vec<_> = mounts.iter().map(|(_, mount)| mount.check()).collect();
+                let mut checks: Vec<_> = mounts.iter().flat_map(checks_of).collect();
                 checks.sort_by(|one, other| one.source.cmp(&other.source));
                 checks.dedup();
                 return match checks.is_empty() {
@@ -60,7 +63,7 @@ impl Files {
                     false => Err(self.challenge(team, Need::Changes(checks))),
                 };
             };
-            mounts.retain(|(_, mount)| changed.contains(&mount.check()));
+            mounts.retain(|mount| checks_of(mount).iter().any(|check| changed.contains(check)));
             self.outdated_by(mounts, report, team).await
         })
     }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use flotilla_engine::Host;
 use flotilla_model::admin_api::PushResult;
-use flotilla_model::files::{Edits, Entry, FileMount, Manifest, Need, Report};
+use flotilla_model::files::{Edits, Entry, FileMount, Manifest, Need, Report, Version};
 use flotilla_model::{Digest, TeamName};
 use flotilla_planner::files::edits::{self, Found};
 use flotilla_planner::files::seeding::Seed;
 use flotilla_planner::files::stored::Item;
+use flotilla_state::projects::HistoryStep;
+use flotilla_state::{Command, REVISIONS};
 use futures_util::future::BoxFuture;
 
 use super::Files;
@@ -56,6 +58,15 @@ impl Files {
             helper.close().await;
             Ok(merge.result)
         })
+    }
+
+    /// Records a push that no container is created for, before it begins. See [`edits::checks`].
+    pub async fn note_push(&self, volume: &str, version: Version) -> Result<(), Error> {
+        if self.core.cluster().feature_level() >= REVISIONS {
+            let step = HistoryStep::Push(volume.to_owned(), version);
+            self.core.commit(Command::StepHistory { step }).await?;
+        }
+        Ok(())
     }
 
     /// Asks the client for its edits to these mounts, unless it has reported them or cannot.

@@ -8,12 +8,16 @@ use std::time::{Duration, Instant};
 
 use flotilla_model::Caller;
 use flotilla_model::files::Hasher;
+use flotilla_model::inventory::Container;
 use flotilla_model::revision::{Author, ProjectKey, Revision};
 use flotilla_planner::revisions::compose::{self, Replica, SpecParts};
 use flotilla_planner::revisions::{self, SavedService, SavedSpecs, Settled, stack};
+use flotilla_planner::view::is_anonymous;
 use flotilla_runtime::clock;
+use flotilla_state::Command;
 use flotilla_state::projects::HistoryStep;
 use futures_util::future::BoxFuture;
+use serde_json::Value;
 
 use super::{Projects, unreadable};
 use crate::background::Periodic;
@@ -24,6 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const STACK_PAUSE: Duration = Duration::from_secs(10);
 /// How long the background task waits for a project to settle.
 const SETTLE_TIMEOUT: Duration = Duration::from_mins(30);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit for the specs of one revision. A larger blob would delay other commits.
 const MAX_BYTES: usize = 4 << 20;
 
@@ -126,7 +131,15 @@ impl Projects {
 
     /// Returns the specs of a revision.
     pub async fn specs_of(&self, revision: &Revision) -> Result<SavedSpecs, Error> {
-        serde_json::from_slice(&self.core.history_data(revision.specs).await?).map_err(unreadable)
+        let data = self.core.history_data(revision.specs).await?;
+        let mut specs: SavedSpecs = serde_json::from_slice(&data).map_err(unreadable)?;
+        let completed = specs
+            .iter_mut()
+            .filter(|(name, _)| revision.completed.contains(*name));
+        completed
+            .flat_map(|(_, saved)| &mut saved.replicas)
+            .for_each(|replica| replica.runs = false);
+        Ok(specs)
     }
 
     pub(super) fn mark(&self, project: &ProjectKey, author: Author, service: Option<&str>) {
@@ -176,6 +189,7 @@ impl Projects {
             let parts = SpecParts {
                 body: &spec.body,
                 image_id: spec.image.clone(),
+                mounts: self.anonymous_mounts(&replica.container).await?,
                 copies: Hasher::of(String::from_iter(BTreeSet::from_iter(copies))),
                 encoded: String::from_utf8_lossy(&spec.encode().ok_or_else(missing)?).into_owned(),
             };
@@ -183,6 +197,46 @@ impl Projects {
             all.push((replica, saved));
         }
         Ok(all)
+    }
+
+    async fn anonymous_mounts(&self, container: &Container) -> Result<Vec<Value>, Error> {
+        let host = self.core.fleet.host(&container.host.id);
+        let Some(host) = host.filter(|_| container.volumes.iter().any(|name| is_anonymous(name)))
+        else {
+            return Ok(Vec::new());
+        };
+        let inspected = host
+            .within(INSPECT_TIMEOUT, host.inspect_container(&container.id))
+            .await?;
+        Ok(compose::anonymous_mounts(&inspected))
+    }
+
+    /// Returns true if the specs are what a failed rollback has left: a mixture of two revisions, which nobody has deployed.
+    fn is_left_by_rollback(
+        &self,
+        project: &ProjectKey,
+        settled: Settled,
+        specs: &SavedSpecs,
+    ) -> bool {
+        let cluster = self.core.cluster();
+        let failed = cluster
+            .failed_rollback(project)
+            .filter(|failed| settled.at <= failed.at);
+        failed.is_some_and(|failed| {
+            revisions::is_mixture(cluster.revisions(project), failed.target, specs)
+        })
+    }
+
+    /// Adds the services that have completed to the latest revision, which describes the project.
+    async fn note_completed(&self, project: &ProjectKey, latest: &Revision) -> Result<(), Error> {
+        let services = self
+            .core
+            .view(|view| compose::newly_completed(view, project));
+        if !services.is_empty() {
+            let step = HistoryStep::Complete(project.clone(), latest.number, services);
+            self.core.commit(Command::StepHistory { step }).await?;
+        }
+        Ok(())
     }
 
     fn record_with<'a>(
@@ -209,11 +263,7 @@ impl Projects {
             if let Some(specs) =
                 specs.filter(|specs| latest.is_none_or(|latest| !revisions::is_same(latest, specs)))
             {
-                // A failed rollback leaves a mixture of two revisions, which nobody has deployed.
-                if cluster
-                    .failed_rollback(project)
-                    .is_some_and(|failed| settled.at <= failed.at)
-                {
+                if self.is_left_by_rollback(project, settled, &specs) {
                     self.unrecorded.lock().remove(project);
                     return Ok(false);
                 }
@@ -238,6 +288,8 @@ impl Projects {
                 }
                 self.add_revision(project, latest, settled, author, &specs, &data)
                     .await?;
+            } else if let Some(latest) = latest.filter(|_| !project.is_stack) {
+                self.note_completed(project, latest).await?;
             }
             let mut all = self.unrecorded.lock();
             if all.get(project) == noted.as_ref() {

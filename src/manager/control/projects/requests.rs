@@ -115,8 +115,10 @@ impl Projects {
             } else {
                 self.begin(project, &target, &rollout, Vec::new()).await?
             };
-            plan.changes
-                .extend(of_containers.into_iter().map(|service| service.change));
+            for service in of_containers {
+                plan.changes.push(service.change);
+                plan.warnings.extend(service.warnings);
+            }
             Ok(plan)
         }))
     }

@@ -10,7 +10,9 @@ use api_compat::extensions::labels;
 use api_compat::extensions::local_edits::LocalEdits;
 use flotilla_model::Policy;
 use flotilla_model::admin_api::{PushConflict, PushResult};
-use flotilla_model::files::{Content, Edits, Entry, FileMount, Manifest, list_paths};
+use flotilla_model::files::{Check, Content, Edits, Entry, FileMount, Manifest, list_paths};
+use flotilla_model::inventory::Container;
+use flotilla_state::Cluster;
 
 /// What a node has at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +46,22 @@ pub fn handling(policy: &Policy, label: Option<&str>) -> LocalEdits {
     label
         .and_then(|text| LocalEdits::parse(text).ok())
         .unwrap_or(default)
+}
+
+/// Returns the checks that show whether a client may have edits to a container's mount. After a push, its files may differ from
+/// the volume's although they are those with which the container was created.
+pub fn checks(cluster: &Cluster, container: &Container, mount: &FileMount) -> Vec<Check> {
+    let created = container
+        .request
+        .and_then(|request| Some(cluster.placement(request)?.at));
+    let pushed = cluster
+        .last_push(&mount.volume)
+        .filter(|(at, _)| Some(*at) >= created);
+    let pushed = pushed.map(|(_, version)| Check {
+        version: Some(version),
+        ..mount.check()
+    });
+    [mount.check()].into_iter().chain(pushed).collect()
 }
 
 /// Returns the warning about edits that a new container does not get.
@@ -153,12 +171,12 @@ impl Merge {
     }
 }
 
-/// Returns the entries that the client has added or changed. Other owners or modes may just mean another checkout.
+/// Returns the entries that the client has added or changed.
 fn changed<'a>(base: &'a Manifest, wanted: &'a Manifest) -> impl Iterator<Item = &'a Entry> {
     wanted
         .entries()
         .iter()
-        .filter(|entry| !base.has_content(entry))
+        .filter(|entry| base.is_edited(entry))
 }
 
 /// Returns the entry to write, `None` if the node has it already, or the conflict.
@@ -168,6 +186,17 @@ fn decide(
     present: &Found,
 ) -> Result<Option<Entry>, &'static str> {
     match (base, present) {
+        (Some(base), Found::Entry(present))
+            if present.content == wanted.content
+                && [base, present]
+                    .iter()
+                    .all(|other| other.is_executable() != wanted.is_executable()) =>
+        {
+            Ok(Some(Entry {
+                owner: present.owner,
+                ..wanted.clone()
+            }))
+        }
         _ if present.has(&wanted.content) => Ok(None),
         (None, Found::Missing) => Ok(Some(wanted.clone())),
         (None, _) => Err("the node has another version of it"),

@@ -119,6 +119,24 @@ pub fn is_same(revision: &Revision, specs: &SavedSpecs) -> bool {
         .map(|(name, saved)| (name, size(&saved.version))))
 }
 
+/// Returns true if each service is that of the latest revision, or of the one with the number `other`.
+pub fn is_mixture(revisions: &[Revision], other: u64, specs: &SavedSpecs) -> bool {
+    let both = || {
+        revisions
+            .iter()
+            .filter(|revision| revision.number == other)
+            .chain(revisions.last())
+    };
+    specs.iter().all(|(name, saved)| {
+        both().any(|revision| {
+            revision
+                .services
+                .get(name)
+                .is_some_and(|known| known.hash == saved.version.hash)
+        })
+    })
+}
+
 /// Returns the revision with this number. `before` has the specs of the previous one.
 pub fn revision(
     number: u64,
@@ -137,6 +155,7 @@ pub fn revision(
             .iter()
             .map(|(name, saved)| (name.clone(), saved.version.clone()))
             .collect(),
+        completed: BTreeSet::new(),
         source: settled.source,
         specs: blob,
         images: specs

@@ -27,6 +27,7 @@ use crate::revisions::compose::{Replica, SavedReplica, unobserved};
 use crate::revisions::{SavedService, SavedSpecs, differences};
 use crate::scheduler::Pin;
 use crate::scheduler::successor::predecessor_in;
+use crate::view::volumes::volume_holders;
 use crate::view::{OriginalImage, View, images, is_anonymous};
 
 /// The changes of one service, in the order of the fields.
@@ -44,6 +45,8 @@ pub struct ServicePlan {
     pub stopped: Vec<ContainerId>,
     /// The networks that the new containers need.
     pub networks: Vec<String>,
+    /// What the new containers will lack.
+    pub warnings: Vec<String>,
 }
 
 /// Returns the services that change, each after its dependencies. `current` describes each container as a service of its own.
@@ -67,11 +70,30 @@ pub fn plan(
     for (name, saved) in in_start_order(target) {
         let replicas = by_service.remove(name).unwrap_or_default();
         let is_job = saved.replicas.iter().all(|replica| !replica.runs);
+        let own = replicas.first().map(|(_, own)| own);
         let Some(mut plan) = plan_service(name, replicas, saved).filter(|_| !is_job) else {
             continue;
         };
         if !plan.creates.is_empty() {
             plan.networks = check_restorable(view, project, name, saved)?;
+            plan.warnings
+                .extend(own.and_then(|own| files_warning(name, own, saved)));
+        }
+        for (replica, _) in plan
+            .creates
+            .iter_mut()
+            .filter(|(_, replaced)| replaced.is_none())
+        {
+            let removed = replica.mounts.extract_if(.., |mount| {
+                volume_holders(view, mount["Name"].as_str().unwrap_or_default()).is_empty()
+            });
+            plan.warnings.extend(removed.map(|mount| {
+                format!(
+                    "{} gets an empty volume at {}, because its anonymous volume is gone",
+                    replica.name,
+                    mount["Destination"].as_str().unwrap_or_default()
+                )
+            }));
         }
         plans.push(plan);
     }
@@ -89,14 +111,14 @@ pub fn plan(
     Ok(plans)
 }
 
-/// Returns a saved create body as it has to be sent now. `replaced` is the inspect response of the container that it replaces.
+/// Returns a saved create body as it has to be sent now. `mounts` has the anonymous volumes to pass on.
 pub fn restored_body(
     view: &View<'_>,
     team: Option<&Team>,
     target: &SavedSpecs,
     saved: &[u8],
     image_id: Option<&str>,
-    replaced: &Value,
+    mounts: &[Value],
 ) -> Result<Vec<u8>, ApiError> {
     // Compose names the containers whose namespaces or volumes it shares by their IDs.
     let mut text = String::from_utf8_lossy(saved).into_owned();
@@ -114,7 +136,7 @@ pub fn restored_body(
     if let Some(team) = team {
         text = access::with_current_rules(view, team, &text)?;
     }
-    let current = with_anonymous_volumes(text.as_bytes(), replaced)?;
+    let current = with_anonymous_volumes(text.as_bytes(), mounts)?;
     let mut body = Body::parse(&current)?;
     let name = body.read()?.image;
     if let Some(OriginalImage::ById(id)) =
@@ -172,10 +194,20 @@ pub fn start_outcome(
 ) -> Option<Result<(), Failure>> {
     let mut is_known = true;
     for id in started {
-        let placement = view
+        let Some(placement) = view
             .cluster
             .placement_of(*id)
-            .or_else(|| view.cluster.replacement_of(*id))?;
+            .or_else(|| view.cluster.replacement_of(*id))
+        else {
+            // Its ID may not be committed yet.
+            if view.inventory.get(id).is_some() {
+                return None;
+            }
+            return Some(Err(Failure::new(format!(
+                "another client has replaced or removed {}",
+                plan.change.object
+            ))));
+        };
         let container = observed(view, placement)?;
         let has_restarted = container.state == RunState::Running
             && !plan.stopped.contains(id)
@@ -270,6 +302,29 @@ fn plan_service(
     Some(plan)
 }
 
+/// Returns the warning for a service whose former files are not restored, because a container has written to their volume.
+fn files_warning(name: &str, current: &SavedService, saved: &SavedService) -> Option<String> {
+    let mounts = |service: &SavedService| {
+        let wanted = Body::parse(service.spec.as_bytes()).and_then(|body| body.read());
+        wanted
+            .map(|wanted| FileMount::all(&wanted))
+            .unwrap_or_default()
+    };
+    let written = Vec::from_iter(
+        mounts(current)
+            .into_iter()
+            .filter(|mount| mount.is_written)
+            .map(|mount| mount.volume),
+    );
+    let kept = mounts(saved).into_iter().find(|mount| {
+        mount.version.is_some() && !mount.pushes_edits && written.contains(&mount.volume)
+    })?;
+    Some(format!(
+        "{name} keeps its current files in {}, because a container has written there",
+        kept.origin.path
+    ))
+}
+
 /// Fails if something that a service needs is gone or has another owner. Returns its networks, which the caller looks up.
 fn check_restorable(
     view: &View<'_>,
@@ -290,11 +345,17 @@ fn check_restorable(
     if !has_image {
         return Err(missing_image(name, saved));
     }
+    // The body of an adopted container names the volumes with the copies of its uploads too.
+    let copies = Vec::from_iter(
+        FileMount::all(&wanted)
+            .into_iter()
+            .filter(|mount| !mount.storage.is_writable()),
+    );
     for volume in wanted
         .volumes
         .iter()
         .map(|volume| &*volume.name)
-        .filter(|volume| !is_anonymous(volume))
+        .filter(|volume| !is_anonymous(volume) && copies.iter().all(|copy| copy.volume != *volume))
     {
         let is_own = project.team.is_none()
             || view.cluster.owner_of(&Object::Volume(volume.to_owned())) == project.team.as_ref();
@@ -341,7 +402,7 @@ fn in_start_order(specs: &SavedSpecs) -> Vec<(&str, &SavedService)> {
 }
 
 /// Passes the anonymous volumes of the replaced container on, as Compose does. Those in the saved body may be outdated.
-fn with_anonymous_volumes(saved: &[u8], replaced: &Value) -> Result<Vec<u8>, ApiError> {
+fn with_anonymous_volumes(saved: &[u8], mounts: &[Value]) -> Result<Vec<u8>, ApiError> {
     let root: Value = serde_json::from_slice(saved).unwrap_or_default();
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let is_unnamed = |name: &Value| {
@@ -375,12 +436,11 @@ fn with_anonymous_volumes(saved: &[u8], replaced: &Value) -> Result<Vec<u8>, Api
             .map(|mount| mount.target),
     );
     let is_at = |target: &str, path: &Value| path.as_str() == Some(target.trim_end_matches('/'));
-    let mut inherited = list(&replaced["Mounts"]);
+    let mut inherited = mounts.to_vec();
     inherited.retain(|mount| {
-        mount["Name"].as_str().is_some_and(is_anonymous)
-            && !taken
-                .iter()
-                .any(|target| is_at(target, &mount["Destination"]))
+        !taken
+            .iter()
+            .any(|target| is_at(target, &mount["Destination"]))
     });
     let added = inherited.iter().map(|mount| {
         let declared = unnamed.iter().find(|own| is_at(own["Target"].as_str().unwrap_or_default(), &mount["Destination"]));
@@ -406,7 +466,8 @@ mod tests {
     #[test]
     fn the_current_anonymous_volumes_are_kept() {
         let [former, current] = ["a", "b"].map(|digit| digit.repeat(64));
-        let replaced = json!({"Mounts": [{"Type": "volume", "Name": current, "Destination": "/data", "RW": true}]});
+        let replaced =
+            [json!({"Type": "volume", "Name": current, "Destination": "/data", "RW": true})];
         let mount = |source: &str| json!({"Mounts": [{"Type": "volume", "Source": source, "Target": "/data/"}]});
         for (host, expected) in [
             (json!({}), &*current),

@@ -134,8 +134,8 @@ async fn push(
     let uploaded = report
         .uploads
         .get(source)
-        .and_then(|version| files.upload_for(team, version.id).ok());
-    let Some(upload) = uploaded else {
+        .filter(|version| files.upload_for(team, version.id).is_ok());
+    let Some(&upload) = uploaded else {
         let base = proxy
             .manager
             .view(|view| stored::latest(view, team, source));
@@ -153,6 +153,9 @@ async fn push(
             },
         )));
     };
+    if !is_dry_run {
+        files.note_push(name, upload).await.map_err(from_manager)?;
+    }
     // An interrupted write would leave a truncated file.
     let (files, name) = (Arc::clone(files), name.to_owned());
     let pushed =

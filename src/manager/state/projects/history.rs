@@ -1,10 +1,12 @@
-//! The revisions of projects, and the logs of their replaced containers.
+//! What projects have deployed: their revisions, their pushed files, and the logs of their replaced containers.
 //!
 //! **Invariant**: every blob that a step carries is either recorded or released.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::TeamName;
+use flotilla_model::files::Version;
 use flotilla_model::revision::{FailedRollback, KeptLog, ProjectHistory, ProjectKey, Revision};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,8 @@ use crate::{Change, Cluster, Refusal, rotation};
 /// The number of logs that are kept of one project, so that a busy one cannot evict the others'.
 const MAX_PROJECT_LOGS: usize = 200;
 const MAX_LOGS: usize = 2000;
+/// The number of volumes whose last push is known.
+const MAX_PUSHES: usize = 1000;
 
 /// A change to the histories.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +25,10 @@ const MAX_LOGS: usize = 2000;
 pub enum HistoryStep {
     /// Adds a project's next revision.
     Record(ProjectKey, Box<Revision>),
+    /// Adds to the completed services of the revision with this number.
+    Complete(ProjectKey, u64, BTreeSet<String>),
+    /// Records that a client pushes this version of its files into a volume.
+    Push(String, Version),
     /// Keeps a log.
     KeepLog(Box<KeptLog>),
     /// Removes old logs, and the revisions beyond the cluster's setting.
@@ -92,6 +100,11 @@ impl Cluster {
             || self.deploys_in(&project.name).next().is_some()
     }
 
+    /// Returns the time and the version of the last `flotilla files push` into a volume.
+    pub fn last_push(&self, volume: &str) -> Option<(Timestamp, Version)> {
+        self.projects.pushes.get(volume).copied()
+    }
+
     /// Returns the logs of replaced containers, oldest first.
     pub fn kept_logs(&self) -> impl Iterator<Item = &Arc<KeptLog>> {
         self.projects.logs.iter()
@@ -105,6 +118,18 @@ pub(crate) fn step(cluster: &mut Cluster, step: HistoryStep) -> Result<Change, R
             record(cluster, &project, *revision)?;
             trim(cluster, &project, limit);
         }
+        HistoryStep::Complete(project, number, services) => {
+            if let Some(at) = cluster
+                .revisions(&project)
+                .iter()
+                .position(|revision| revision.number == number)
+            {
+                cluster.projects_mut().history_mut(&project).revisions[at]
+                    .completed
+                    .extend(services);
+            }
+        }
+        HistoryStep::Push(volume, version) => note_push(cluster, volume, version),
         HistoryStep::KeepLog(log) => keep_log(cluster, *log),
         HistoryStep::Expire {
             logs_before,
@@ -170,6 +195,19 @@ fn trim(cluster: &mut Cluster, project: &ProjectKey, limit: usize) {
 fn forget(cluster: &mut Cluster, project: &ProjectKey) {
     trim(cluster, project, 0);
     cluster.projects_mut().histories.remove(project);
+}
+
+fn note_push(cluster: &mut Cluster, volume: String, version: Version) {
+    let (now, pushes) = (cluster.now, &mut cluster.projects_mut().pushes);
+    pushes.insert(volume, (now, version));
+    if pushes.len() > MAX_PUSHES
+        && let Some(oldest) = pushes
+            .iter()
+            .min_by_key(|(_, (at, _))| *at)
+            .map(|(volume, _)| volume.clone())
+    {
+        pushes.remove(&oldest);
+    }
 }
 
 fn keep_log(cluster: &mut Cluster, log: KeptLog) {

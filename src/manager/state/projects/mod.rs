@@ -7,6 +7,7 @@ pub(crate) mod rollouts;
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
+use flotilla_model::files::Version;
 use flotilla_model::revision::{KeptLog, ProjectHistory, ProjectKey};
 use flotilla_model::{BlobId, Service, ServiceFile, ServiceId};
 use imbl::{OrdMap, Vector};
@@ -24,6 +25,8 @@ pub(crate) struct Projects {
     histories: OrdMap<ProjectKey, Arc<ProjectHistory>>,
     /// Oldest first.
     logs: Vector<Arc<KeptLog>>,
+    /// By volume.
+    pushes: OrdMap<String, (Timestamp, Version)>,
     rollouts: OrdMap<ProjectKey, Rollout>,
     pre_deploys: OrdMap<ServiceId, PreDeploy>,
 }
@@ -33,6 +36,7 @@ pub(crate) struct Projects {
 pub(crate) struct StoredProjects {
     histories: Vec<(ProjectKey, ProjectHistory)>,
     logs: Vec<KeptLog>,
+    pushes: Vec<(String, (Timestamp, Version))>,
     rollouts: Vec<(ProjectKey, Rollout)>,
     pre_deploys: Vec<(ServiceId, PreDeploy)>,
 }
@@ -129,6 +133,7 @@ impl Projects {
                 .map(|(project, history)| (project.clone(), ProjectHistory::clone(history)))
                 .collect(),
             logs: self.logs.iter().map(|log| KeptLog::clone(log)).collect(),
+            pushes: self.pushes.clone().into_iter().collect(),
             rollouts: self.rollouts.clone().into_iter().collect(),
             pre_deploys: self.pre_deploys.clone().into_iter().collect(),
         })
@@ -144,6 +149,7 @@ impl From<StoredProjects> for Projects {
                 .map(|(project, history)| (project, Arc::new(history)))
                 .collect(),
             logs: stored.logs.into_iter().map(Arc::new).collect(),
+            pushes: stored.pushes.into_iter().collect(),
             rollouts: stored.rollouts.into_iter().collect(),
             pre_deploys: stored.pre_deploys.into_iter().collect(),
         }

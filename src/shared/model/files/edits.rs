@@ -28,7 +28,7 @@ impl Edits {
         let changed = edited
             .entries()
             .iter()
-            .filter(|entry| !base.has_content(entry));
+            .filter(|entry| base.is_edited(entry));
         let all = changed
             .chain(base.missing_in(edited))
             .filter(|entry| entry.content != Content::Directory);

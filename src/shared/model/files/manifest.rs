@@ -126,6 +126,14 @@ impl Manifest {
             .is_some_and(|own| own.content == entry.content)
     }
 
+    /// Returns true if an entry is new, has other content, or has gained or lost the permission to execute it. Other owners or modes
+    /// may just mean another checkout.
+    pub fn is_edited(&self, entry: &Entry) -> bool {
+        self.get(&entry.path).is_none_or(|own| {
+            own.content != entry.content || own.is_executable() != entry.is_executable()
+        })
+    }
+
     /// Returns true if the same path has the same content, mode and owner here.
     pub fn has(&self, entry: &Entry) -> bool {
         self.get(&entry.path).is_some_and(|own| {
@@ -188,6 +196,11 @@ impl Manifest {
 }
 
 impl Entry {
+    /// Returns true for a file that its owner may execute.
+    pub fn is_executable(&self) -> bool {
+        matches!(self.content, Content::File(..)) && self.mode & 0o100 != 0
+    }
+
     /// Returns the size of a file, or 0.
     pub fn size(&self) -> u64 {
         match self.content {
