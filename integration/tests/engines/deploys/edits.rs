@@ -1,5 +1,7 @@
 //! Local edits to a bound directory that a container has written to.
 
+use std::os::unix::fs::PermissionsExt;
+
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
@@ -74,7 +76,27 @@ fn on_request(lab: &Lab) -> Result<()> {
     project.flotilla("files push ./jobs")?.ok()?;
     cluster.assert_output(FILES, "three-node-new-cache")?;
     assert_contains(&project.flotilla("files push ./jobs")?.ok()?, &["no edits"])?;
-    project.is_up_to_date()
+    project.is_up_to_date()?;
+
+    // These files are again those with which the container was created.
+    project.write("jobs/task", "hotfix-")?;
+    project.flotilla("files push ./jobs")?.ok()?;
+    project.write("jobs/task", "three-")?;
+    assert_contains(&up(&project)?, &["not deployed", "jobs/task"])?;
+    project.is_up_to_date()?;
+    project.flotilla("files push ./jobs")?.ok()?;
+
+    std::fs::set_permissions(
+        project.dir().join("jobs/task"),
+        PermissionsExt::from_mode(0o755),
+    )?;
+    assert_contains(&up(&project)?, &["not deployed", "jobs/task"])?;
+    project.flotilla("files push ./jobs")?.ok()?;
+    cluster.assert_output("exec shop-worker-1 stat -c %a /jobs/task", "755")?;
+    assert_contains(
+        &project.flotilla("rollback shop 1 --dry-run")?.stderr,
+        &["keeps its current files in ./jobs"],
+    )
 }
 
 fn with_label(lab: &Lab) -> Result<()> {

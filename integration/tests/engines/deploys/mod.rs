@@ -16,6 +16,8 @@ use integration::deploys::Served;
 use integration::harness::{Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 
+/// The keys of a service that does nothing.
+const IDLE: &str = "image: busybox, command: sleep 600, stop_signal: SIGKILL";
 const OVERLAY: &str = "networks: {default: {driver: overlay}}\n";
 
 pub(crate) fn suite() -> Suite {

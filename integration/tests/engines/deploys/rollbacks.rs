@@ -11,12 +11,17 @@ use integration::lab::Lab;
 use integration::managers::Managers;
 use integration::wait;
 
-use super::{assert_contains, assert_served, history};
+use super::{IDLE, assert_contains, assert_served, history};
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
         case("a_revision_returns_without_files_or_downtime", built_image),
         case("a_revision_returns_without_its_data", whole_project),
+        case(
+            "a_revision_keeps_anonymous_volumes_and_repeats_no_job",
+            jobs_and_volumes,
+        ),
+        case("a_revision_gives_way_to_another_deploy", overtaken),
         case("a_revision_that_does_not_run_can_be_tried_again", broken),
         case("a_revision_returns_despite_a_lost_leader", killed_leader),
         case("a_rescheduled_container_keeps_its_configs", copied_files),
@@ -31,7 +36,7 @@ fn built_image(lab: &Lab) -> Result<()> {
     let release = |version: &str| {
         shop.write(
             "Dockerfile",
-            &format!("FROM busybox\nRUN echo {version} >/built"),
+            &format!("FROM busybox\nLABEL app=shop\nRUN echo {version} >/built"),
         )?;
         shop.write("motd", version)?;
         shop.deploy(version)
@@ -50,7 +55,7 @@ fn built_image(lab: &Lab) -> Result<()> {
         &cluster.flotilla("history shop --logs web")?.ok()?,
         &["shop-web-2", "starting v1"],
     )?;
-    cluster.ok("image prune -af")?;
+    cluster.ok("image prune -af --filter label=app=shop")?;
 
     let served = under_load(&[&lab.gateway(), lab.host(0).address()], || {
         assert_contains(
@@ -139,6 +144,76 @@ secrets: {{key: {{file: key}}}}"
     );
     project.ok("down -v --remove-orphans")?;
     cluster.assert_output("ps -aq", "")
+}
+
+/// Nothing waits for the job, and it ends only after its revision is recorded.
+fn jobs_and_volumes(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = |version: &str, other: &str| {
+        format!(
+            "volumes: {{data: {{}}}}
+services:
+  web: {{{IDLE}, environment: [VERSION={version}], volumes: ['data:/data']}}
+  seed: {{image: busybox, command: sh -c 'echo {version} >>/data/runs; until rm /data/go; do sleep 0.2; done', volumes: ['data:/data']}}
+  {other}"
+        )
+    };
+    let project = Project::new(&cluster, "shop", &file("v1", ""))?;
+    project.ok("up -d")?;
+    ensure!(history(&cluster)?.len() == 1, "the deploy has no revision");
+    cluster.ok("exec shop-web-1 touch /data/go")?;
+    cluster.assert_output("wait shop-seed-1", "0")?;
+    project.write(
+        "compose.yaml",
+        &file("v2", &format!("db: {{{IDLE}, volumes: [/db]}}")),
+    )?;
+    project.ok("up -d")?;
+    cluster.ok("exec shop-db-1 touch /db/row")?;
+    cluster.flotilla("rollback shop")?.ok()?;
+    cluster.assert_output("ps -aq -f name=shop-db", "")?;
+    cluster.assert_output("exec shop-web-1 cat /data/runs", "v1\nv2")?;
+    cluster.flotilla("rollback shop")?.ok()?;
+    cluster.assert_output("exec shop-db-1 ls /db", "row")?;
+    cluster.flotilla("rollback shop")?.ok()?;
+    cluster.ok("volume prune -f")?;
+    assert_contains(
+        &cluster.flotilla("rollback shop --dry-run")?.stderr,
+        &["shop-db-1 gets an empty volume at /db"],
+    )
+}
+
+/// The restored container never gets a result from its health check, so the rollback is still waiting when `up` replaces it.
+fn overtaken(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "shop", "")?;
+    let deploy = |version: &str| {
+        let keys = format!(
+            "environment: [VERSION={version}], healthcheck: {{test: 'true', interval: 1h}}"
+        );
+        project.write(
+            "compose.yaml",
+            &format!("services: {{web: {{{IDLE}, {keys}}}}}"),
+        )?;
+        project.ok("up -d")
+    };
+    deploy("v1")?;
+    deploy("v2")?;
+    thread::scope(|scope| {
+        let rollback = scope.spawn(|| project.flotilla("rollback shop"));
+        cluster.wait_for_output("exec shop-web-1 sh -c 'echo $VERSION'", "v1", TIMEOUT)?;
+        deploy("v3")?;
+        let output = rollback
+            .join()
+            .map_err(|_| anyhow!("the rollback panicked"))??;
+        assert_contains(&output.error_text()?, &["has stopped"])
+    })?;
+    wait::until_true("a revision of the last deploy", TIMEOUT, || {
+        Ok(history(&cluster)?.len() == 3)
+    })?;
+    assert_contains(
+        &cluster.flotilla("rollback shop --dry-run")?.ok()?,
+        &["restore revision 2"],
+    )
 }
 
 /// The former `web` cannot read the migrated data. `api` is restored before it.

@@ -10,15 +10,17 @@ use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::wait;
 
-use super::{assert_contains, assert_served, history};
+use super::{IDLE, assert_contains, assert_served, history};
 
 const DEPLOY: &str = "stack deploy -c compose.yaml --resolve-image never shop";
-/// The keys of a service that does nothing.
-const IDLE: &str = "image: busybox, command: sleep 600, stop_signal: SIGKILL";
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
         case("a_stack_is_deployed_whole_or_not_at_all", releases),
+        case(
+            "a_stack_gets_its_images_back_after_their_tag_moves",
+            moved_tag,
+        ),
         case("a_stacks_plan_changes_nothing", plans),
         case("a_stacks_files_are_uploaded_rotated_and_restored", files),
         case("a_stacks_migration_runs_once_before_its_tasks", migration),
@@ -117,6 +119,34 @@ services:
     )
 }
 
+fn moved_tag(lab: &Lab) -> Result<()> {
+    let cluster = swarm(lab)?;
+    let project = Project::new(&cluster, "shop", "")?;
+    let deploy = |release: &str| {
+        project.write("Dockerfile", &format!("FROM busybox\nRUN echo {release} >/release\nCMD ! grep bad /release && exec sleep 600"))?;
+        cluster.ok(&format!("build -q -t app {}", project.dir().display()))?;
+        project.write("compose.yaml", &format!("services: {{app: {{image: app, stop_signal: SIGKILL, environment: [RELEASE={release}]}}}}"))?;
+        project.flotilla(DEPLOY)
+    };
+    let assert_release = |release: &str| {
+        let found = exec(&cluster, "app", "sh -c 'echo $RELEASE $(cat /release)'")?;
+        ensure!(found == format!("{release} {release}"), "{found}");
+        Ok(())
+    };
+    deploy("v1")?.ok()?;
+    assert_contains(
+        &deploy("bad")?.error_text()?,
+        &["stack shop was rolled back"],
+    )?;
+    assert_release("v1")?;
+    deploy("v2")?.ok()?;
+    assert_release("v2")?;
+    cluster.flotilla("rollback shop 1")?.ok()?;
+    assert_release("v1")?;
+    deploy("v2")?.ok()?;
+    assert_release("v2")
+}
+
 fn plans(lab: &Lab) -> Result<()> {
     let cluster = swarm(lab)?;
     let file = |keys: &str| format!("services: {{app: {{{IDLE}}}, other: {{{IDLE}, {keys}}}}}");
@@ -128,6 +158,15 @@ fn plans(lab: &Lab) -> Result<()> {
     )?;
     cluster.assert_output("network ls -q -f name=shop", "")?;
     cluster.assert_output("service ls -q", "")?;
+    project.write(
+        "compose.yaml",
+        &file("deploy: {mode: global, placement: {constraints: [node.hostname==typo]}}"),
+    )?;
+    assert_contains(
+        &project.flotilla(DEPLOY)?.error_text()?,
+        &["no node meets its constraints"],
+    )?;
+    project.write("compose.yaml", &file(""))?;
     project.flotilla(DEPLOY)?.ok()?;
     let before = running(&cluster)?;
     assert_contains(
