@@ -88,6 +88,7 @@
 //! | `shut-down-engine n1` | stops an engine gracefully; its containers exit with 0 |
 //! | `hang n1`, `go-on n1` | suspends or resumes an engine |
 //! | `cut n1`, `heal n1` | partitions or reconnects a host |
+//! | `crash-latest n1` | makes the container that an engine has started last exit with 1 |
 //! | `break-events n1` | closes the event streams |
 //! | `hide-events n1`, `tell-events n1` | starts or stops dropping events; the streams stay open |
 //! | `network CONDITION [HOST …]` | sets the links between all managers and these hosts, by default all hosts |
@@ -477,6 +478,12 @@ impl Runner {
                     "go-on" => host.hang(false),
                     "cut" => host.cut(true),
                     "heal" => host.cut(false),
+                    "crash-latest" => {
+                        let all = host.engine.containers().into_iter();
+                        let latest = all.filter_map(|it| Some((it.started?, it.id))).max();
+                        let (started, id) = latest.ok_or("no container was started")?;
+                        host.engine.exit(&id, started, 1);
+                    }
                     "break-events" => host.break_events(),
                     "hide-events" => host.silence_events(true),
                     "tell-events" => host.silence_events(false),
