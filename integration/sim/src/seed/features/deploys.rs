@@ -96,6 +96,18 @@ impl Deploys {
         Ok(Some(outcome))
     }
 
+    fn check_saved_replicas(&self) -> Result<(), String> {
+        let seen = self.client.world.seen();
+        let histories = seen.histories_named(COMPOSE_PROJECT);
+        for revision in histories.flat_map(|(_, history)| &history.revisions) {
+            let services = revision.services.values();
+            let names = Vec::from_iter(services.flat_map(|service| &service.containers));
+            let violation = format!("revision {} has {names:?}", revision.number);
+            require(names.len() == 2, &violation)?;
+        }
+        Ok(())
+    }
+
     fn check_whole(&self) -> Result<(), String> {
         let (found, acceptable) = (replicas(&self.client.world), self.acceptable.borrow());
         let versions: BTreeSet<_> = found.iter().map(|replica| replica.version).collect();
@@ -137,6 +149,7 @@ impl Workload for Deploys {
             let faults = &self.client.world.steps.faults;
             for version in 2..4 + rng.below(4) {
                 sleep(millis(&mut rng, 4000)).await;
+                serving(&self.client.world).await;
                 let behaviour = one_of(&mut rng, &[Healthy, Healthy, Unchecked, Unhealthy, Exits]);
                 let interruption = match rng.below(8) {
                     0 | 1 => Some(Interruption::Killed(rng.below(REQUESTS))),
@@ -179,6 +192,7 @@ impl Workload for Deploys {
             self.check_whole()?;
             self.up(Release::new(LAST_VERSION), None).await?;
             eventually(ROUTING_TIMEOUT, || self.check_whole()).await?;
+            self.check_saved_replicas()?;
             let good = self.good.borrow().clone();
             rollouts::check_revisions(&self.client, COMPOSE_PROJECT, &good).await
         })
