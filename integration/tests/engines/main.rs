@@ -41,6 +41,7 @@ fn main() -> ExitCode {
         machines::older_suite(),
         kernels::suite(),
         durability::suite(),
+        deploys::example_suite(),
         dashboard::suite(),
         differential::suite(),
         sdks::suite(),

@@ -22,7 +22,6 @@ const OVERLAY: &str = "networks: {default: {driver: overlay}}\n";
 
 pub(crate) fn suite() -> Suite {
     let mut cases = vec![
-        case("the_example_of_the_readme_works", readme::example),
         case(
             "containers_share_ports_by_route_and_get_certificates",
             routes::https,
@@ -79,6 +78,20 @@ pub(crate) fn suite() -> Suite {
         "deploys",
         Spec::hosts(2).and(HostSpec::default().containerd()),
         cases,
+    )
+}
+
+/// A rolled-back image has no tag, so it survives the loss of any host only if the others have the same kind of image store.
+pub(crate) fn example_suite() -> Suite {
+    let host = || HostSpec::default().containerd();
+    let hosts = Spec::hosts(0).and(host()).and(host()).and(host());
+    Suite::new(
+        "example",
+        hosts,
+        vec![case(
+            "the_compose_file_of_the_readme_works",
+            readme::example,
+        )],
     )
 }
 

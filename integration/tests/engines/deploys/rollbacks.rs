@@ -24,6 +24,7 @@ pub(super) fn cases() -> Vec<Case> {
         case("a_revision_gives_way_to_another_deploy", overtaken),
         case("a_revision_that_does_not_run_can_be_tried_again", broken),
         case("a_revision_returns_despite_a_lost_leader", killed_leader),
+        case("a_revision_stays_on_its_kind_of_image_store", image_stores),
         case("a_rescheduled_container_keeps_its_configs", copied_files),
     ]
 }
@@ -281,6 +282,44 @@ fn killed_leader(lab: &Lab) -> Result<()> {
         })
     })?;
     assert_served(&served, &["v1", "v2"])
+}
+
+/// The restored image has no tag. The scheduler would prefer the third host, which is empty and has another kind of store.
+fn image_stores(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let [first, second] = [0, 1].map(|index| lab.host(index));
+    let keys = format!(
+        "environment: ['constraint:node==~{}'], network_mode: none, restart: always",
+        first.name()
+    );
+    let file = format!(
+        "services: {{web: {{image: app, command: sleep 600, stop_signal: SIGKILL, {keys}}}}}"
+    );
+    let project = Project::new(&cluster, "shop", &file)?;
+    for release in ["v1", "v2"] {
+        first.docker(&["run", "--name", release, "busybox", "touch", release])?;
+        cluster.wait_for_output(
+            &format!("ps -a -f name={release} --format {{{{.Names}}}}"),
+            release,
+            TIMEOUT,
+        )?;
+        cluster.ok(&format!("commit {release} app"))?;
+        project.ok("up -d")?;
+    }
+    cluster.ok(&format!(
+        "run -d -m 256m -e constraint:node=={} busybox sleep 600",
+        second.name()
+    ))?;
+    cluster.flotilla("rollback shop")?.ok()?;
+    cluster
+        .flotilla(&format!("node drain {} --wait", first.name()))?
+        .ok()?;
+    ensure!(
+        project.node()? == second.name(),
+        "it is not on {}",
+        second.name()
+    );
+    cluster.ok("exec shop-web-1 ls v1").map(drop)
 }
 
 /// Compose copies these files into the container after it has created it.

@@ -19,6 +19,7 @@ mod colocation;
 mod explain;
 mod filters;
 mod headroom;
+mod image_stores;
 mod input;
 mod nodes;
 mod pins;

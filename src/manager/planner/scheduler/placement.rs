@@ -298,6 +298,9 @@ impl Scheduler {
         if input.ingress.is_some() && are_encrypted(view.cluster, joins.ids()) {
             restrictions.extend(scheduler::backend_ports::relay_pin(view));
         }
+        restrictions.extend(
+            image.and_then(|image| scheduler::image_stores::pin(view, &input.wanted.image, image)),
+        );
         Ok(Request {
             image_bytes: image.map_or(0, |image| image.size),
             tolerates_full_disk: input.tolerates_full_disk

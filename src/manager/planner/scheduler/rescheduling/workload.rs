@@ -19,7 +19,7 @@ use flotilla_state::{MoveReason, protection, volume_moves};
 use super::NodeLossPlan;
 use super::create_spec::observed_spec;
 use crate::scheduler::affinities::{self, PendingContainer};
-use crate::scheduler::{Pin, Request, Scheduler, pins};
+use crate::scheduler::{Pin, Request, Scheduler, image_stores, pins};
 use crate::view::volumes::replicated;
 use crate::view::{View, images, networks};
 
@@ -184,6 +184,7 @@ impl Scheduler {
         {
             pins.extend(crate::scheduler::backend_ports::relay_pin(view));
         }
+        pins.extend(image_stores::pin_of_replacement(view, placement));
         Workload {
             name: placement.name.clone(),
             request: Request {
