@@ -50,9 +50,13 @@ const DOCKER: [(&str, &str); 7] = [
 ];
 
 /// The same for Flotilla's own routes. Those without a slash at their start are below `/flotilla/v1/`.
-const OWN: [(&str, &str); 7] = [
+const OWN: [(&str, &str); 8] = [
     (EVERYBODY, "GET managers"),
-    (READERS, "GET teams"),
+    (
+        READERS,
+        "GET teams, GET projects/x/revisions, GET projects/x/logs, GET projects/x/logs/x, GET projects/x/rollouts/x",
+    ),
+    ("operator operator+ deployer+", "POST projects/x/rollback"),
     ("operator viewer discovery", "GET /metrics"),
     (
         "operator viewer",
@@ -66,7 +70,7 @@ const OWN: [(&str, &str); 7] = [
     (
         "deployer+",
         "POST secrets/x/rotate, POST configs/x/rotate, GET files, GET files/x/archive, DELETE files/x, GET uploads/x, \
-         GET uploads/x/manifest, PUT uploads/x",
+         GET uploads/x/manifest, PUT uploads/x, GET files/x/base, POST files/x/push, POST files/x/compare, POST projects/x/deploy",
     ),
     (
         "",
