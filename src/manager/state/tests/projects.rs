@@ -1,6 +1,8 @@
 //! Rollouts, pre-deploy commands and histories, with the repeated and late commands that a change of the leader causes.
 
+use api_compat::extensions::labels;
 use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::stored_spec;
 use flotilla_model::revision::{Author, KeptLog, ProjectKey, Revision};
 
 use super::services::{service, wanted};
@@ -21,11 +23,17 @@ fn blob(number: u8) -> BlobId {
     BlobId::from_bytes([number; 32])
 }
 
+/// Returns a spec that has the stack's label, and this release in another.
+fn in_stack(release: &str, port: u16) -> DesiredService {
+    let spec = serde_json::json!({"Labels": {labels::STACK: "shop", "release": release}});
+    wanted(&spec.to_string(), port)
+}
+
 fn new_service(number: u8, spec: &str, port: u16) -> NewService {
     NewService {
         id: service(number),
         name: format!("shop_{number}"),
-        wanted: wanted(spec, port),
+        wanted: in_stack(spec, port),
     }
 }
 
@@ -34,7 +42,7 @@ fn add(number: u8, port: u16) -> StackChange {
 }
 
 fn update(number: u8, port: u16) -> StackChange {
-    StackChange::Update(service(number), ServiceChange::Tasks(wanted("two", port)))
+    StackChange::Update(service(number), ServiceChange::Tasks(in_stack("two", port)))
 }
 
 fn secret(number: u8) -> NewFile {
@@ -113,10 +121,13 @@ impl World {
         world
     }
 
-    /// Returns the spec and the port of each service.
+    /// Returns the release and the port of each service.
     fn specs(&self) -> String {
         let services = self.cluster.services();
-        let specs = services.map(|it| format!("{}:{}", it.spec.text, it.spec.ports[0].published));
+        let release =
+            |text: &str| stored_spec::label(text, "release").unwrap_or_else(|| text.to_owned());
+        let specs =
+            services.map(|it| format!("{}:{}", release(&it.spec.text), it.spec.ports[0].published));
         Vec::from_iter(specs).join(" ")
     }
 
