@@ -351,7 +351,7 @@ impl Cluster {
                 replicas,
                 why,
             } => services::scale_service(self, service, version, replicas, why),
-            Command::RemoveService { service } => Ok(services::remove_service(self, service)),
+            Command::RemoveService { service } => Ok(pre_deploy::remove_with_job(self, service)),
             Command::AddFile(new) => files::add_file(self, new, team),
             Command::RotateFile { from, new, rolling } => {
                 files::with_new_data(self, new, |cluster, new| {

@@ -9,6 +9,7 @@ use integration::deploys::{TIMEOUT, under_load};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::wait;
+use serde_json::{Value, json};
 
 use super::{IDLE, assert_contains, assert_served, history};
 
@@ -197,6 +198,14 @@ fn plans(lab: &Lab) -> Result<()> {
     cluster.assert_output("service ls --format {{.Name}}", "shop_app")?;
     cluster.flotilla("rollback shop")?.ok()?;
     exec(&cluster, "other", "true")?;
+    let service: Value = serde_json::from_str(&cluster.ok("service inspect -f json shop_app")?)?;
+    let request = json!({"Services": [{"Spec": service[0]["Spec"]}], "Remove": [service[0]["ID"]]});
+    let reply = cluster.call(
+        "POST",
+        "/flotilla/v1/projects/shop/deploy",
+        request.to_string().as_bytes(),
+    )?;
+    assert_contains(&reply.text(), &["both deployed and removed"])?;
 
     project.write("compose.yaml", "services: {app: {image: busybox, command: 'false', deploy: {restart_policy: {condition: none}}}}")?;
     let dir = project.dir().display();

@@ -105,25 +105,36 @@ fn awaits_update(cluster: &Cluster, service: ServiceId) -> bool {
     else {
         return false;
     };
-    let mut needed = dependencies(service).filter_map(|name| cluster.service_named(&name));
-    needed.any(|other| {
-        let update = other.update.as_ref();
-        other.id != service.id
-            && rollout.awaited.contains_key(&other.id)
-            && update.is_some_and(|it| it.state.is_in_progress() || it.state.is_paused())
-    })
+    let needed = needed_by(cluster, vec![service]);
+    needed
+        .iter()
+        .filter_map(|name| cluster.service_named(name))
+        .any(|other| {
+            let update = other.update.as_ref();
+            other.id != service.id
+                && rollout.awaited.contains_key(&other.id)
+                && update.is_some_and(|it| it.state.is_in_progress() || it.state.is_paused())
+        })
 }
 
-/// Returns the names of the direct and indirect dependencies of a rollout's commands that are due.
+/// Returns the names of the dependencies of a rollout's commands that are due.
 fn needed_by_commands(cluster: &Cluster, rollout: &Rollout) -> BTreeSet<String> {
-    let own = |service: &&Arc<Service>| rollout.awaited.contains_key(&service.id);
     let ids = rollout.awaited.keys();
     let owners = ids.filter(|id| cluster.awaits_pre_deploy(**id));
-    let mut open = Vec::from_iter(owners.filter_map(|id| cluster.service(*id)));
+    needed_by(
+        cluster,
+        owners.filter_map(|id| cluster.service(*id)).collect(),
+    )
+}
+
+/// Returns the names of the direct and indirect dependencies of these services.
+fn needed_by<'a>(cluster: &'a Cluster, mut open: Vec<&'a Arc<Service>>) -> BTreeSet<String> {
     let mut needed = BTreeSet::new();
     while let Some(service) = open.pop() {
         for name in dependencies(service) {
-            let next = cluster.service_named(&name).filter(own);
+            let next = cluster
+                .service_named(&name)
+                .filter(|next| next.team == service.team);
             if needed.insert(name) {
                 open.extend(next);
             }

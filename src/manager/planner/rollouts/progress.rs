@@ -105,7 +105,12 @@ fn state(view: &View<'_>, rollout: &Rollout, id: ServiceId, awaited: &Awaited) -
         .pre_deploy(id)
         .and_then(|command| command.failure.clone())
     {
-        return State::Failed(Failure::new(reason));
+        // After a reversal, this is the failure that the service had before.
+        return if is_reverted {
+            State::Ready
+        } else {
+            State::Failed(Failure::new(reason))
+        };
     }
     let version = if is_reverted {
         service.spec.version
@@ -218,15 +223,23 @@ fn last_progress(view: &View<'_>, rollout: &Rollout) -> Timestamp {
     let of_service = |id: &ServiceId| {
         let service = view.cluster.service(*id)?;
         let spec = service.spec.read().ok()?;
-        let mut first_attempts = view
-            .cluster
-            .tasks_of(*id)
-            .filter(|task| service.is_current(task) && task.attempts.all == 0);
+        let current = || {
+            view.cluster
+                .tasks_of(*id)
+                .filter(|task| service.is_current(task))
+        };
+        // A job that keeps failing must not hold the rollout for ever.
+        let is_in_time = |task: &Task| {
+            task.attempts.all == 0
+                || task.created_at.duration_since(rollout.since).as_secs()
+                    < rollout.timeout_seconds.into()
+        };
         let is_migrating = view
             .cluster
             .pre_deploy(*id)
             .is_some_and(|command| pre_deploy::is_running(view.cluster, command))
-            || (spec.runs_once() && first_attempts.any(|task| task.state == TaskState::Running));
+            || (spec.runs_once()
+                && current().any(|task| task.state == TaskState::Running && is_in_time(task)));
         if is_migrating && rollout.failure.is_none() {
             return Some(view.now);
         }
@@ -235,7 +248,8 @@ fn last_progress(view: &View<'_>, rollout: &Rollout) -> Timestamp {
         } else {
             &spec.update
         };
-        let started = first_attempts
+        let started = current()
+            .filter(|task| task.attempts.all == 0)
             .filter_map(|task| task.ran_at)
             .max()
             .filter(|at| *at >= rollout.since);

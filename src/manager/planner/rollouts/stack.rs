@@ -125,7 +125,9 @@ impl Planner<'_> {
             .services_in(self.stack)
             .filter(|service| target.obsolete.contains(&service.id))
         {
-            let change = if adds_service {
+            // A job would run again if a failure had to create it anew.
+            let change = if adds_service && !service.spec.read().is_ok_and(|spec| spec.runs_once())
+            {
                 let again = self.new_service(
                     &draft.cluster,
                     rollout.id,

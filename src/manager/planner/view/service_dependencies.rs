@@ -20,6 +20,12 @@ impl View<'_> {
     pub fn fallback<'a>(&self, service: &'a Service) -> Option<&'a VersionedSpec> {
         service.fallback().or_else(|| {
             pre_deploy::wait_reason(self.cluster, service)?;
+            // A job's former run is over.
+            service
+                .spec
+                .read()
+                .ok()
+                .filter(|spec| !spec.mode.is_job())?;
             let previous = service
                 .previous
                 .as_ref()

@@ -76,6 +76,20 @@ pub(crate) fn cancel(cluster: &mut Cluster, id: ServiceId) {
     set_due(cluster, id, None);
 }
 
+/// Makes a service wait for an earlier run again.
+pub(super) fn reinstate(cluster: &mut Cluster, id: ServiceId, earlier: PreDeploy) {
+    let job = cluster.pre_deploy(id).and_then(|command| command.job);
+    store(cluster, id, PreDeploy { job, ..earlier });
+}
+
+/// Removes a service at a client's request, and the job of its command, which `docker stack rm` does not see.
+pub(crate) fn remove_with_job(cluster: &mut Cluster, id: ServiceId) -> Change {
+    if let Some((job, _)) = cluster.pre_deploy(id).and_then(|command| command.job) {
+        services::remove_service(cluster, job);
+    }
+    services::remove_service(cluster, id)
+}
+
 pub(crate) fn has_failed(cluster: &Cluster, id: ServiceId) -> bool {
     cluster
         .pre_deploy(id)

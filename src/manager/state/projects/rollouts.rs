@@ -3,13 +3,15 @@
 //! **Invariant**: one command changes all specs, secrets and configs of a stack, and one command restores them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use api_compat::swarm::task_state::TaskState;
 use flotilla_model::revision::{FailedRollback, ProjectKey};
-use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, VersionedSpec};
+use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, Task, VersionedSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{NewService, pre_deploy};
+use super::{NewService, PreDeploy, pre_deploy};
 use crate::{Change, Cluster, NewFile, Refusal, ServiceChange, files, rotation, services};
 
 /// The number of outcomes that a project keeps for the clients that wait for them.
@@ -49,6 +51,9 @@ pub struct Awaited {
     pub version: u64,
     /// The spec that a failure restores. `None` for a new service.
     pub before: Option<VersionedSpec>,
+    /// The pre-deploy command of that spec, if it has never succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    command: Option<PreDeploy>,
 }
 
 /// A step of a rollout.
@@ -201,7 +206,7 @@ impl Draft {
             StackChange::Add(new) => {
                 let id = new.id;
                 new.add(cluster, project.team.clone())?;
-                await_service(cluster, project, id, None);
+                await_service(cluster, project, id, None, None);
             }
             StackChange::Update(id, change) => {
                 let service = services::expect_service(cluster, id)?;
@@ -212,12 +217,16 @@ impl Draft {
                     .as_ref()
                     .filter(|_| cluster.awaits_pre_deploy(id)));
                 let before = proven.unwrap_or(&service.spec).clone();
+                let command = cluster
+                    .pre_deploy(id)
+                    .filter(|it| proven.is_none() && it.due.is_some())
+                    .cloned();
                 services::deploy(cluster, id, service.version, change)?;
                 if !is_unchanged
                     || services::expect_service(cluster, id)?.update.is_some()
                     || cluster.awaits_pre_deploy(id)
                 {
-                    await_service(cluster, project, id, Some(before));
+                    await_service(cluster, project, id, Some(before), command);
                 }
             }
             StackChange::Pin(id, text) => pin(cluster, project, id, &text),
@@ -372,7 +381,7 @@ fn revert(cluster: &mut Cluster, project: &ProjectKey, rollout: Rollout, mut rea
     for service in removed {
         let id = service.id;
         refusals.extend(service.add(cluster, project.team.clone()).err());
-        await_service(cluster, project, id, None);
+        await_service(cluster, project, id, None, None);
     }
     for refusal in refusals {
         reason = format!("{reason}\nNot everything was restored: {refusal}");
@@ -388,11 +397,20 @@ fn restore(cluster: &mut Cluster, id: ServiceId, awaited: &Awaited) -> Result<()
     let (Some(service), Some(before)) = (cluster.service(id), &awaited.before) else {
         return Ok(());
     };
-    // It may have rolled back by itself, or got a user's update. A job would run again.
-    if service.spec.version != awaited.version
-        || service.spec == *before
-        || before.read().is_ok_and(|spec| spec.runs_once())
-    {
+    // It may have rolled back by itself, or got a user's update.
+    if service.spec.version != awaited.version || service.spec == *before {
+        return Ok(());
+    }
+    // With its former spec a job would run again, and with the new one it would run for the failed release.
+    if before.read().is_ok_and(|spec| spec.runs_once()) {
+        let has_begun = |task: &Arc<Task>| {
+            service.is_current(task)
+                && (task.state == TaskState::Complete
+                    || (task.state == TaskState::Running && task.attempts.all == 0))
+        };
+        if !cluster.tasks_of(id).any(has_begun) {
+            services::remove_service(cluster, id);
+        }
         return Ok(());
     }
     let version = service.version;
@@ -403,7 +421,11 @@ fn restore(cluster: &mut Cluster, id: ServiceId, awaited: &Awaited) -> Result<()
         why: "rolled back with its stack".to_owned(),
         is_automatic: true,
     };
-    services::deploy(cluster, id, version, change).map(drop)
+    services::deploy(cluster, id, version, change)?;
+    if let Some(command) = &awaited.command {
+        pre_deploy::reinstate(cluster, id, command.clone());
+    }
+    Ok(())
 }
 
 fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failure: Option<String>) {
@@ -459,6 +481,7 @@ fn await_service(
     project: &ProjectKey,
     id: ServiceId,
     before: Option<VersionedSpec>,
+    command: Option<PreDeploy>,
 ) {
     let Some(service) = cluster.service(id) else {
         return;
@@ -467,6 +490,7 @@ fn await_service(
         name: service.name.clone(),
         version: service.spec.version,
         before,
+        command,
     };
     edit(cluster, project, |rollout| {
         rollout.awaited.insert(id, awaited)

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api_compat::extensions::labels;
 use api_compat::swarm::filter;
 use flotilla_control::Manager;
 use flotilla_model::{NodeId, Service, ServiceId, TeamName};
@@ -112,7 +113,14 @@ fn matching<'a>(items: impl Iterator<Item = &'a Item>, wanted: &filter::Services
 
 impl Item {
     fn of(view: &View<'_>, service: &Service, with_status: bool) -> Self {
-        let spec = service.spec.read().ok();
+        let mut spec = service.spec.read().ok();
+        // Otherwise `docker stack deploy --prune` would remove it, and interrupt a migration.
+        if let Some(spec) = spec
+            .as_mut()
+            .filter(|_| view.cluster.is_pre_deploy_job(service.id))
+        {
+            spec.labels.remove(labels::STACK);
+        }
         Self {
             id: service.id.to_string(),
             name: service.name.clone(),
