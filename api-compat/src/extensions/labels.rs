@@ -47,6 +47,8 @@ pub const FILES: &str = "com.flotilla.files";
 /// Keeps the [ingress groups](entry_group) of teams apart. It grants nothing: the cluster's state has the owner. Hidden
 /// from clients.
 pub const TEAM: &str = "com.flotilla.team";
+/// The part of [`CONSTRAINT`] that a team's settings have added, which a rollback replaces. Hidden from clients.
+pub const TEAM_CONSTRAINT: &str = "com.flotilla.team-constraint";
 /// The ID of the service that a task belongs to, as swarm mode labels its containers.
 pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
 /// The name of a task's service.
@@ -222,6 +224,7 @@ pub fn is_hidden(name: &str) -> bool {
         SOCKET_BINDS,
         FILES,
         TEAM,
+        TEAM_CONSTRAINT,
     ];
     hidden.contains(&name)
 }

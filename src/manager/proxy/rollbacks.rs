@@ -182,7 +182,7 @@ impl Rollback {
             .map_err(from_manager)?;
         let plans = manager
             .projects
-            .plan_containers(project, &specs)
+            .plan_containers(project, revision, &specs)
             .await
             .map_err(from_manager)?;
         // An engine would notice a missing network only at the start.
@@ -195,17 +195,24 @@ impl Rollback {
                 )
                 .await?;
         }
+        let mut restored = Vec::new();
         for plan in &plans {
-            self.restore_service(plan, &specs).await?;
+            restored.push((plan, self.restore_service(plan, &specs).await?));
         }
-        Ok(())
+        let is_whole = manager.view(|view| {
+            restored
+                .iter()
+                .try_for_each(|(plan, started)| compose::check_still_there(view, plan, started))
+        });
+        is_whole.map_err(|failure| ApiError::conflict(failure.reason))
     }
 
+    /// Returns the containers that it has seen become healthy.
     async fn restore_service(
         &self,
         plan: &ServicePlan,
         specs: &SavedSpecs,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Vec<ContainerId>, ApiError> {
         for id in &plan.leftovers {
             self.remove(*id).await?;
         }
@@ -234,18 +241,19 @@ impl Rollback {
         for id in &unstarted {
             self.post(*id, "start").await?;
         }
+        let started = [unstarted, plan.unproven.clone()].concat();
         let manager = &self.api.proxy.manager;
         let (began, known) = (clock::instant(), OnceLock::new());
         self.wait(&format!("{} is not healthy", plan.change.object), || {
             let outcome = manager.view(|view| {
-                compose::start_outcome(view, plan, &unstarted, clock::instant() - began)
+                compose::start_outcome(view, plan, &started, clock::instant() - began)
             });
             outcome.is_some_and(|outcome| known.set(outcome).is_ok())
         })
         .await?;
         match known.into_inner() {
             Some(Err(failure)) => Err(ApiError::conflict(manager.projects.explain(failure).await)),
-            _ => Ok(()),
+            _ => Ok(started),
         }
     }
 

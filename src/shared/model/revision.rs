@@ -62,7 +62,7 @@ pub struct Revision {
     pub uploads: BTreeSet<Digest>,
     /// Their secrets and configs.
     pub files: BTreeSet<FileId>,
-    /// The Compose services that have done their work and exited since. A rollback does not run them again.
+    /// The Compose services that have exited for good. A rollback does not run them again.
     pub completed: BTreeSet<String>,
 }
 

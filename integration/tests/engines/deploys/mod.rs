@@ -1,6 +1,7 @@
 //! Deploys of Compose projects and stacks: routes to containers, updates without downtime, and rollbacks.
 
 mod edits;
+mod failed_rollbacks;
 mod keys;
 mod readme;
 mod rollbacks;
@@ -70,9 +71,14 @@ pub(crate) fn suite() -> Suite {
         case("an_unhealthy_container_is_restarted", unhealthy::restart),
     ];
     cases.extend(
-        [rollbacks::cases(), stacks::cases(), edits::cases()]
-            .into_iter()
-            .flatten(),
+        [
+            rollbacks::cases(),
+            failed_rollbacks::cases(),
+            stacks::cases(),
+            edits::cases(),
+        ]
+        .into_iter()
+        .flatten(),
     );
     Suite::new(
         "deploys",

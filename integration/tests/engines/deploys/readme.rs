@@ -20,7 +20,7 @@ const README: &str = include_str!("../../../../README.md");
 const OVERRIDES: &str = "
 services:
   web: {labels: {com.flotilla.tls: 'acme:DIRECTORY'}}
-  db: {command: database -c listen_addresses=* -c hba_file=/access, configs: [access]}
+  db: {command: database -c listen_addresses=* -c hba_file=/access, configs: [{source: access, uid: '0', gid: '0'}]}
 configs: {access: {content: host all all all trust}}";
 
 const DOCKERFILE: &str = r#"

@@ -1,17 +1,13 @@
 //! `flotilla history` and `flotilla rollback` for Compose projects.
 
-use std::thread;
-
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::deploys::{Shop, TIMEOUT, under_load};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::managers::Managers;
-use integration::wait;
 
-use super::{IDLE, assert_contains, assert_served, history};
+use super::{IDLE, assert_contains, assert_served, history, updates};
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
@@ -21,10 +17,14 @@ pub(super) fn cases() -> Vec<Case> {
             "a_revision_keeps_anonymous_volumes_and_repeats_no_job",
             jobs_and_volumes,
         ),
-        case("a_revision_gives_way_to_another_deploy", overtaken),
-        case("a_revision_that_does_not_run_can_be_tried_again", broken),
         case("a_revision_returns_despite_a_lost_leader", killed_leader),
         case("a_revision_stays_on_its_kind_of_image_store", image_stores),
+        case(
+            "a_release_too_large_for_a_revision_can_be_undone",
+            too_large,
+        ),
+        case("a_reboot_does_not_turn_a_service_into_a_job", reboot),
+        case("a_failed_first_migration_gets_no_revision", first_migration),
         case("a_rescheduled_container_keeps_its_configs", copied_files),
     ]
 }
@@ -170,7 +170,10 @@ services:
     )?;
     project.ok("up -d")?;
     cluster.ok("exec shop-db-1 touch /db/row")?;
-    cluster.flotilla("rollback shop")?.ok()?;
+    assert_contains(
+        &cluster.flotilla("rollback shop")?.ok()?,
+        &["skip", "service seed"],
+    )?;
     cluster.assert_output("ps -aq -f name=shop-db", "")?;
     cluster.assert_output("exec shop-web-1 cat /data/runs", "v1\nv2")?;
     cluster.flotilla("rollback shop")?.ok()?;
@@ -183,105 +186,74 @@ services:
     )
 }
 
-/// The restored container never gets a result from its health check, so the rollback is still waiting when `up` replaces it.
-fn overtaken(lab: &Lab) -> Result<()> {
+/// The service exits with 0 when its engine stops it, and has no restart policy.
+fn reboot(lab: &Lab) -> Result<()> {
+    let mut cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
+    let deploy = |cluster: &Cluster, version: &str| {
+        let command = format!("sh -c 'trap \"exit 0\" TERM; echo {version}; sleep 600 & wait'");
+        let file = format!("services:\n  web:\n    image: busybox\n    command: {command}");
+        Project::new(cluster, "shop", &file)?.ok("up -d")
+    };
+    deploy(&cluster, "v1")?;
+    ensure!(history(&cluster)?.len() == 1, "the deploy has no revision");
+    cluster.manager.stop()?;
+    lab.host(0).stop_engine()?;
+    lab.host(0).start_engine()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(1)?;
+    cluster.assert_output(
+        "inspect -f '{{.State.Status}} {{.State.ExitCode}}' shop-web-1",
+        "exited 0",
+    )?;
+    deploy(&cluster, "v2")?;
+    cluster.flotilla("rollback shop")?.ok()?;
+    cluster.assert_output("logs shop-web-1", "v1")
+}
+
+/// Once `web` is rolled back, no container says that `migrate` is a job.
+fn first_migration(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let shop = Shop::new(cluster.docker(), 1, "services: {}")?;
+    shop.deploy("v1")?;
+    shop.write(
+        "compose.override.yaml",
+        "services:
+  migrate: {image: busybox, command: 'test $VERSION != v2'}
+  web: {depends_on: {migrate: {condition: service_completed_successfully}}}",
+    )?;
+    shop.run("v2", "up -d")?.error_text()?;
+    ensure!(shop.settled_version()? == "v1");
+    ensure!(history(&cluster)?.len() == 1, "the failure has a revision");
+    shop.deploy("v3")?;
+    assert_contains(&shop.roll_back("", "v1")?, &["restore revision 1"])
+}
+
+fn killed_leader(lab: &Lab) -> Result<()> {
+    let roll_back = |shop: &Shop| shop.roll_back("", "v1").map(drop);
+    updates::despite_a_lost_leader(lab, &["v1", "v2"], roll_back)
+}
+
+fn too_large(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let project = Project::new(&cluster, "shop", "")?;
-    let deploy = |version: &str| {
-        let keys = format!(
-            "environment: [VERSION={version}], healthcheck: {{test: 'true', interval: 1h}}"
-        );
+    let deploy = |label: &str| {
+        let keys = format!("scale: 5, labels: {{text: {label}}}");
         project.write(
             "compose.yaml",
             &format!("services: {{web: {{{IDLE}, {keys}}}}}"),
         )?;
         project.ok("up -d")
     };
-    deploy("v1")?;
-    deploy("v2")?;
-    thread::scope(|scope| {
-        let rollback = scope.spawn(|| project.flotilla("rollback shop"));
-        cluster.wait_for_output("exec shop-web-1 sh -c 'echo $VERSION'", "v1", TIMEOUT)?;
-        deploy("v3")?;
-        let output = rollback
-            .join()
-            .map_err(|_| anyhow!("the rollback panicked"))??;
-        assert_contains(&output.error_text()?, &["has stopped"])
-    })?;
-    wait::until_true("a revision of the last deploy", TIMEOUT, || {
-        Ok(history(&cluster)?.len() == 3)
-    })?;
-    assert_contains(
-        &cluster.flotilla("rollback shop --dry-run")?.ok()?,
-        &["restore revision 2"],
-    )
-}
-
-/// The former `web` cannot read the migrated data. `api` is restored before it.
-fn broken(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
-    let file = |version: &str| {
-        format!(
-            "volumes: {{data: {{}}}}
-services:
-  api: {{image: busybox, command: sleep 600, stop_signal: SIGKILL, environment: [VERSION={version}]}}
-  web:
-    image: busybox
-    command: sh -c 'grep {version} /data/schema || {{ echo unknown schema; exit 4; }}; exec sleep 600'
-    stop_signal: SIGKILL
-    volumes: ['data:/data:ro']
-    labels: {{com.flotilla.update: start-first}}
-    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
-  migrate: {{image: busybox, command: sh -c 'echo {version} >/data/schema', volumes: ['data:/data']}}"
-        )
-    };
-    let project = Project::new(&cluster, "shop", &file("v1"))?;
-    project.ok("up -d")?;
-    project.write("compose.yaml", &file("v2"))?;
-    project.ok("up -d")?;
-    let web = "inspect -f '{{.Id}} {{.State.Status}}' shop-web-1";
-    let before = cluster.ok(web)?;
-    assert_contains(
-        &cluster.flotilla("rollback shop")?.error_text()?,
-        &["exited with code 4", "unknown schema"],
-    )?;
-    cluster.assert_output(web, &before)?;
-    cluster.assert_output("exec shop-api-1 sh -c 'echo $VERSION'", "v1")?;
-    ensure!(history(&cluster)?.len() == 2, "the failure has a revision");
-    cluster.ok("run --rm -v shop_data:/data busybox sh -c 'echo v1 >/data/schema'")?;
-    assert_contains(
-        &cluster.flotilla("rollback shop")?.ok()?,
-        &["restore revision 1", "as revision 3"],
-    )?;
-    cluster.assert_output("logs shop-web-1", "v1")
-}
-
-fn killed_leader(lab: &Lab) -> Result<()> {
-    let mut managers = Managers::start(lab, 3)?;
-    let leader = managers.leader()?;
-    let follower = (leader + 1) % 3;
-    let shop = Shop::new(
-        managers.docker(follower),
-        1,
-        "services: {web: {healthcheck: {interval: 8s}}}",
-    )?;
-    shop.deploy("v1")?;
-    shop.deploy("v2")?;
-    let served = under_load(&[lab.host(follower).address()], || {
-        thread::scope(|scope| {
-            let rollback = scope.spawn(|| shop.roll_back("", "v1"));
-            wait::until_true("both versions to run", TIMEOUT, || {
-                let all = shop.containers()?;
-                Ok(all.iter().filter(|line| line.contains(" running ")).count() == 2)
-            })?;
-            managers.kill(leader)?;
-            rollback
-                .join()
-                .map_err(|_| anyhow!("the rollback panicked"))?
-                .map(drop)
-        })
-    })?;
-    assert_served(&served, &["v1", "v2"])
+    deploy("short")?;
+    ensure!(history(&cluster)?.len() == 1, "the deploy has no revision");
+    deploy(&"x".repeat(900_000))?;
+    ensure!(
+        history(&cluster)?.len() == 1,
+        "the large deploy has a revision"
+    );
+    assert_contains(&cluster.manager.log(), &["too large for a revision"])?;
+    cluster.flotilla("rollback shop")?.ok()?;
+    cluster.assert_output("inspect -f {{.Config.Labels.text}} shop-web-5", "short")
 }
 
 /// The restored image has no tag. The scheduler would prefer the third host, which is empty and has another kind of store.

@@ -141,8 +141,20 @@ pub(super) fn killed_client(lab: &Lab) -> Result<()> {
     cluster.assert_output("network ls -q --filter name=shop", "")
 }
 
-/// The client uses a follower, which repeats the waiting start at the next leader.
 pub(super) fn killed_leader(lab: &Lab) -> Result<()> {
+    despite_a_lost_leader(lab, &["v1"], |shop| {
+        shop.deploy("v2")?;
+        shop.deploy_broken("crash").map(drop)
+    })
+}
+
+/// Deploys some versions, and kills the leader while `change` runs both `v1` and `v2`. The client uses a follower, which repeats a
+/// waiting request at the next leader.
+pub(super) fn despite_a_lost_leader(
+    lab: &Lab,
+    versions: &[&str],
+    change: impl FnOnce(&Shop) -> Result<()> + Send,
+) -> Result<()> {
     let mut managers = Managers::start(lab, 3)?;
     let leader = managers.leader()?;
     let follower = (leader + 1) % 3;
@@ -151,10 +163,12 @@ pub(super) fn killed_leader(lab: &Lab) -> Result<()> {
         1,
         "services: {web: {healthcheck: {interval: 8s}}}",
     )?;
-    shop.deploy("v1")?;
+    for version in versions {
+        shop.deploy(version)?;
+    }
     let served = under_load(&[lab.host(follower).address()], || {
         thread::scope(|scope| {
-            let deploy = scope.spawn(|| shop.deploy("v2"));
+            let client = scope.spawn(|| change(&shop));
             wait::until_true("both versions to run", TIMEOUT, || {
                 Ok(shop
                     .containers()?
@@ -164,10 +178,7 @@ pub(super) fn killed_leader(lab: &Lab) -> Result<()> {
                     == 2)
             })?;
             managers.kill(leader)?;
-            deploy
-                .join()
-                .map_err(|_| anyhow!("the deploy panicked"))??;
-            shop.deploy_broken("crash").map(drop)
+            client.join().map_err(|_| anyhow!("the client panicked"))?
         })
     })?;
     assert_served(&served, &["v1", "v2"])

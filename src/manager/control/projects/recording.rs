@@ -11,7 +11,7 @@ use flotilla_model::files::Hasher;
 use flotilla_model::inventory::Container;
 use flotilla_model::revision::{Author, ProjectKey, Revision};
 use flotilla_planner::revisions::compose::{self, Replica, SpecParts};
-use flotilla_planner::revisions::{self, SavedService, SavedSpecs, Settled, stack};
+use flotilla_planner::revisions::{self, Contents, SavedService, SavedSpecs, Settled, stack};
 use flotilla_planner::view::is_anonymous;
 use flotilla_runtime::clock;
 use flotilla_state::Command;
@@ -132,14 +132,7 @@ impl Projects {
     /// Returns the specs of a revision.
     pub async fn specs_of(&self, revision: &Revision) -> Result<SavedSpecs, Error> {
         let data = self.core.history_data(revision.specs).await?;
-        let mut specs: SavedSpecs = serde_json::from_slice(&data).map_err(unreadable)?;
-        let completed = specs
-            .iter_mut()
-            .filter(|(name, _)| revision.completed.contains(*name));
-        completed
-            .flat_map(|(_, saved)| &mut saved.replicas)
-            .for_each(|replica| replica.runs = false);
-        Ok(specs)
+        serde_json::from_slice(&data).map_err(unreadable)
     }
 
     pub(super) fn mark(&self, project: &ProjectKey, author: Author, service: Option<&str>) {
@@ -216,23 +209,23 @@ impl Projects {
         &self,
         project: &ProjectKey,
         settled: Settled,
-        specs: &SavedSpecs,
+        contents: &Contents,
     ) -> bool {
         let cluster = self.core.cluster();
         let failed = cluster
             .failed_rollback(project)
             .filter(|failed| settled.at <= failed.at);
         failed.is_some_and(|failed| {
-            revisions::is_mixture(cluster.revisions(project), failed.target, specs)
+            revisions::is_mixture(cluster.revisions(project), failed.target, contents)
         })
     }
 
-    /// Adds the services that have completed to the latest revision, which describes the project.
+    /// Updates the completed services of the latest revision, which describes the project.
     async fn note_completed(&self, project: &ProjectKey, latest: &Revision) -> Result<(), Error> {
-        let services = self
-            .core
-            .view(|view| compose::newly_completed(view, project));
-        if !services.is_empty() {
+        let services = self.core.view(|view| {
+            compose::completed(view, &compose::replicas(view, project), &latest.completed)
+        });
+        if services != latest.completed {
             let step = HistoryStep::Complete(project.clone(), latest.number, services);
             self.core.commit(Command::StepHistory { step }).await?;
         }
@@ -257,18 +250,18 @@ impl Projects {
                 return Ok(false);
             }
             let latest = cluster.revisions(project).last();
-            let Some((settled, specs)) = self.read(project, latest).await? else {
+            let Some((settled, contents)) = self.read(project, latest).await? else {
                 return Ok(false);
             };
-            if let Some(specs) =
-                specs.filter(|specs| latest.is_none_or(|latest| !revisions::is_same(latest, specs)))
+            if let Some(contents) = contents
+                .filter(|it| latest.is_none_or(|latest| !revisions::is_same(latest, &it.specs)))
             {
-                if self.is_left_by_rollback(project, settled, &specs) {
+                if self.is_left_by_rollback(project, settled, &contents) {
                     self.unrecorded.lock().remove(project);
                     return Ok(false);
                 }
                 if removals == Removals::Postpone
-                    && latest.is_some_and(|latest| !revisions::adds_to(latest, &specs))
+                    && latest.is_some_and(|latest| !revisions::adds_to(latest, &contents.specs))
                 {
                     return Ok(false);
                 }
@@ -276,7 +269,7 @@ impl Projects {
                     .as_ref()
                     .map(|changes| changes.author.clone())
                     .unwrap_or_default();
-                let data = serde_json::to_vec(&specs).map_err(unreadable)?;
+                let data = serde_json::to_vec(&contents.specs).map_err(unreadable)?;
                 if data.len() > MAX_BYTES {
                     self.unrecorded.lock().remove(project);
                     tracing::warn!(
@@ -286,7 +279,7 @@ impl Projects {
                     );
                     return Ok(false);
                 }
-                self.add_revision(project, latest, settled, author, &specs, &data)
+                self.add_revision(project, latest, settled, author, &contents, &data)
                     .await?;
             } else if let Some(latest) = latest.filter(|_| !project.is_stack) {
                 self.note_completed(project, latest).await?;
@@ -304,7 +297,7 @@ impl Projects {
         &self,
         project: &ProjectKey,
         latest: Option<&Revision>,
-    ) -> Result<Option<(Settled, Option<SavedSpecs>)>, Error> {
+    ) -> Result<Option<(Settled, Option<Contents>)>, Error> {
         let is_new = |settled: Settled| latest.is_none_or(|latest| latest.source != settled.source);
         if project.is_stack {
             return Ok(self.core.view(|view| {
@@ -316,20 +309,41 @@ impl Projects {
                         stack::save(view, service, self.services.registry_auth(service)),
                     )
                 });
-                Some((settled, is_new(settled).then(|| saved.collect())))
+                Some((
+                    settled,
+                    is_new(settled).then(|| Contents {
+                        specs: saved.collect(),
+                        completed: BTreeSet::new(),
+                    }),
+                ))
             }));
         }
         let found = self.core.view(|view| {
             let replicas = compose::replicas(view, project);
-            compose::settled(view, project, &replicas).zip(Some(replicas))
+            let failed = latest
+                .map(|latest| compose::failed_additions(view, &replicas, latest))
+                .unwrap_or_default();
+            let completed = compose::completed(view, &replicas, &failed);
+            Some((
+                compose::settled(view, project, &replicas)?,
+                replicas,
+                failed,
+                completed,
+            ))
         });
-        Ok(match found {
-            Some((settled, replicas)) if is_new(settled) => {
-                compose::join(self.save_replicas(replicas).await?)
-                    .map(|specs| (settled, Some(specs)))
-            }
-            found => found.map(|(settled, _)| (settled, None)),
-        })
+        let Some((settled, replicas, failed, completed)) = found else {
+            return Ok(None);
+        };
+        if !is_new(settled) {
+            return Ok(Some((settled, None)));
+        }
+        let has_only_failed = |specs: &SavedSpecs| {
+            let others = specs.iter().filter(|(name, _)| !failed.contains(*name));
+            !failed.is_empty() && latest.is_some_and(|latest| revisions::is_same(latest, others))
+        };
+        let specs = compose::join(self.save_replicas(replicas).await?)
+            .filter(|specs| !has_only_failed(specs));
+        Ok(specs.map(|specs| (settled, Some(Contents { specs, completed }))))
     }
 
     async fn add_revision(
@@ -338,7 +352,7 @@ impl Projects {
         latest: Option<&Revision>,
         mut settled: Settled,
         author: Author,
-        specs: &SavedSpecs,
+        contents: &Contents,
         data: &[u8],
     ) -> Result<(), Error> {
         let mut before = SavedSpecs::new();
@@ -358,7 +372,7 @@ impl Projects {
             HistoryStep::Record(
                 project.clone(),
                 Box::new(revisions::revision(
-                    number, settled, author, &before, specs, blob,
+                    number, settled, author, &before, contents, blob,
                 )),
             )
         };

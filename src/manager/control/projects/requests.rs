@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{PlannedChange, RolloutPlan};
-use flotilla_model::revision::ProjectKey;
+use flotilla_model::revision::{ProjectKey, Revision};
 use flotilla_planner::revisions::{self, SavedSpecs};
 use flotilla_planner::rollouts::capacity;
 use flotilla_planner::rollouts::compose::{self, ServicePlan};
@@ -108,7 +108,7 @@ impl Projects {
                     .view(|view| Target::of_revision(view, project, &specs))
                     .map_err(Error::Rejected)?;
             } else {
-                of_containers = self.plan_containers(project, &specs).await?;
+                of_containers = self.plan_containers(project, revision, &specs).await?;
             }
             let mut plan = if is_dry_run {
                 self.preview(project, &target, &rollout)?
@@ -123,10 +123,11 @@ impl Projects {
         }))
     }
 
-    /// Returns the changes that bring a Compose project to these specs.
+    /// Returns the changes that bring a Compose project to a revision, which has these specs.
     pub async fn plan_containers(
         &self,
         project: &ProjectKey,
+        revision: &Revision,
         specs: &SavedSpecs,
     ) -> Result<Vec<ServicePlan>, Error> {
         let current = self
@@ -136,7 +137,7 @@ impl Projects {
             )
             .await?;
         self.core
-            .view(|view| compose::plan(view, project, &current, specs))
+            .view(|view| compose::plan(view, project, &current, revision, specs))
             .map_err(Error::Rejected)
     }
 

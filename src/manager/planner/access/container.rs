@@ -132,23 +132,26 @@ pub fn validate(team: &Team, body: &[u8], source: Source) -> Result<Value, ApiEr
     Ok(body)
 }
 
-/// Adds the constraints of a team that a create body lacks.
+/// Gives a create body the constraints of a team, in place of those that the team had when the body was stored.
 pub(super) fn add_constraints(team: &Team, body: &mut Value) {
-    if team.constraints.is_empty() {
+    let former = text(&body["Labels"][labels::TEAM_CONSTRAINT]);
+    if team.constraints.is_empty() && former.is_empty() {
         return;
     }
-    let label = &mut body["Labels"][labels::CONSTRAINT];
-    let own = text(label);
-    let added = team
-        .constraints
-        .iter()
-        .map(String::as_str)
-        .filter(|new| !own.split(';').any(|known| known == *new));
-    let all = Some(own)
-        .filter(|own| !own.is_empty())
-        .into_iter()
-        .chain(added);
-    *label = Vec::from_iter(all).join(";").into();
+    let own = own_constraints(text(&body["Labels"][labels::CONSTRAINT]), former);
+    let wanted = team.constraints.iter().map(String::as_str);
+    let added =
+        Vec::from_iter(wanted.filter(|new| !own.split(';').any(|known| known == *new))).join(";");
+    body["Labels"][labels::CONSTRAINT] = format!("{own};{added}").trim_matches(';').into();
+    body["Labels"][labels::TEAM_CONSTRAINT] = added.into();
+}
+
+/// Returns a container's list of constraints without those at its end that its team has `added`.
+pub(crate) fn own_constraints(all: &str, added: &str) -> String {
+    all.strip_suffix(added)
+        .unwrap_or(all)
+        .trim_matches(';')
+        .to_owned()
 }
 
 /// Returns the body of an update.

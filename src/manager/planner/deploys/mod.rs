@@ -76,6 +76,14 @@ fn running_replicas(view: &View<'_>, service: &ComposeService) -> Vec<Arc<Contai
 
 /// Returns the replicas of a project's services. Jobs, such as migrations, are left out.
 pub(crate) fn service_containers(view: &View<'_>, project: &ProjectKey) -> Vec<Arc<Container>> {
+    services_and_jobs(view, project).0
+}
+
+/// Returns the same, and the names of the jobs: the services whose completion others wait for.
+pub(crate) fn services_and_jobs(
+    view: &View<'_>,
+    project: &ProjectKey,
+) -> (Vec<Arc<Container>>, BTreeSet<String>) {
     let any = ComposeService {
         project: project.name.clone(),
         name: String::new(),
@@ -96,14 +104,15 @@ pub(crate) fn service_containers(view: &View<'_>, project: &ProjectKey) -> Vec<A
         .flat_map(|list| list.split(','))
         .filter_map(|dependency| dependency.split_once(':'));
     let jobs: BTreeSet<_> = dependencies
-        .filter_map(|(service, condition)| condition.starts_with(COMPLETED).then_some(service))
+        .filter(|(_, condition)| condition.starts_with(COMPLETED))
+        .map(|(service, _)| service.to_owned())
         .collect();
     all.retain(|container| {
         container
             .label(labels::COMPOSE_SERVICE)
-            .is_some_and(|service| !jobs.contains(&*service))
+            .is_some_and(|service| !jobs.contains(&service))
     });
-    all
+    (all, jobs)
 }
 
 /// Returns true for a container of a project that runs a hook. Compose 5.5.0 marks it only by leaving out the hash.

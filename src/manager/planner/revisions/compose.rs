@@ -11,16 +11,17 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::files::{FileMount, Hasher};
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::revision::{ProjectKey, ServiceVersion};
+use flotilla_model::revision::{ProjectKey, Revision, ServiceVersion};
 use flotilla_model::{ContainerId, Digest, Placement, TeamName};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{SavedService, SavedSpecs, Settled};
+use crate::access::container::own_constraints;
 use crate::deploys::{requests, service_containers, was_stopped};
 use crate::scheduler::successor::predecessor_in;
-use crate::view::{View, is_anonymous};
+use crate::view::{ExitCause, View, is_anonymous};
 
 /// After this time, an unstarted container no longer means that more are being created.
 const CREATE_TIME: SignedDuration = SignedDuration::from_mins(10);
@@ -43,8 +44,6 @@ pub struct SavedReplica {
     pub name: String,
     /// The IDs by which other containers may refer to it.
     pub ids: Vec<ContainerId>,
-    /// False if it had done its work and exited.
-    pub runs: bool,
     /// The anonymous volumes in the `Mounts` of its inspect response.
     pub mounts: Vec<Value>,
     /// Its encoded create spec.
@@ -67,28 +66,47 @@ pub struct SpecParts<'a> {
 }
 
 impl Replica {
-    /// Returns true if it has done its work and exited.
-    fn has_completed(&self) -> bool {
-        self.container.exit_code() == Some(0)
-            && !was_stopped(&self.container)
-            && !self.placement.if_lost.restarts
+    /// Returns its exit code, if it has ended by itself and for good.
+    fn final_exit(&self, view: &View<'_>) -> Option<i32> {
+        self.container.exit_code().filter(|_| {
+            !was_stopped(&self.container)
+                && !self.placement.if_lost.restarts
+                && view.exit_cause(&self.container) == ExitCause::Own
+        })
     }
 }
 
-/// Returns the services of a project that have completed since its latest revision, which has to describe it.
-pub fn newly_completed(view: &View<'_>, project: &ProjectKey) -> BTreeSet<String> {
-    let (completed, others): (Vec<_>, Vec<_>) = replicas(view, project)
-        .into_iter()
-        .partition(Replica::has_completed);
-    let mut names = BTreeSet::from_iter(completed.into_iter().map(|replica| replica.service));
-    let known = view
-        .cluster
-        .revisions(project)
-        .last()
-        .into_iter()
-        .flat_map(|latest| &latest.completed);
-    for name in others.iter().map(|replica| &replica.service).chain(known) {
-        names.remove(name);
+/// Returns the services that a rollback to the revision of these containers would not run. `known` has those that were found
+/// earlier, when the cause of their exit may have been clearer.
+pub fn completed(
+    view: &View<'_>,
+    replicas: &[Replica],
+    known: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let mut names = services_where(replicas, |replica| replica.final_exit(view) == Some(0));
+    let stopped = services_where(replicas, |replica| !replica.container.state.is_up());
+    names.extend(known.intersection(&stopped).cloned());
+    names
+}
+
+/// Returns the services that a revision lacks, and that have failed for good. Such is the first migration of a release that was
+/// rolled back, because no container waits for it any more.
+pub fn failed_additions(
+    view: &View<'_>,
+    replicas: &[Replica],
+    latest: &Revision,
+) -> BTreeSet<String> {
+    services_where(replicas, |replica| {
+        !latest.services.contains_key(&replica.service)
+            && replica.final_exit(view).is_some_and(|code| code != 0)
+    })
+}
+
+/// Returns the services in which all replicas meet a condition.
+fn services_where(replicas: &[Replica], condition: impl Fn(&Replica) -> bool) -> BTreeSet<String> {
+    let mut names = BTreeSet::from_iter(replicas.iter().map(|replica| replica.service.clone()));
+    for other in replicas.iter().filter(|replica| !condition(replica)) {
+        names.remove(&other.service);
     }
     names
 }
@@ -178,7 +196,19 @@ pub fn save(replica: &Replica, spec: SpecParts<'_>) -> Result<SavedService, ApiE
     let own = wanted
         .labels
         .iter()
-        .filter(|(label, _)| label.starts_with(labels::PREFIX) && !labels::is_hidden(label));
+        .filter(|(label, _)| label.starts_with(labels::PREFIX) && !labels::is_hidden(label))
+        // The constraints of a team are no part of its release.
+        .filter_map(|(label, value)| match &**label {
+            labels::CONSTRAINT => Some((
+                label,
+                own_constraints(
+                    value,
+                    wanted.label(labels::TEAM_CONSTRAINT).unwrap_or_default(),
+                ),
+            ))
+            .filter(|(_, own)| !own.is_empty()),
+            _ => Some((label, value.to_string())),
+        });
     let image = wanted
         .label(labels::COMPOSE_IMAGE)
         .or(spec.image_id.as_deref());
@@ -215,7 +245,6 @@ pub fn save(replica: &Replica, spec: SpecParts<'_>) -> Result<SavedService, ApiE
                 .copied()
                 .chain([container.id])
                 .collect(),
-            runs: !replica.has_completed(),
             mounts: spec.mounts,
             create_spec: spec.encoded,
         }],

@@ -51,6 +51,15 @@ pub struct Settled {
     pub at: Timestamp,
 }
 
+/// What a new revision is made of.
+#[derive(Debug)]
+pub struct Contents {
+    /// The specs.
+    pub specs: SavedSpecs,
+    /// See [`Revision::completed`].
+    pub completed: BTreeSet<String>,
+}
+
 /// Finds the project or stack that a client means by `NAME`, `project/NAME` or `stack/NAME`.
 pub fn find(view: &View<'_>, caller: &Caller, reference: &str) -> Result<ProjectKey, ApiError> {
     let (kind, name) = reference.split_once('/').unwrap_or(("", reference));
@@ -108,32 +117,37 @@ pub fn adds_to(revision: &Revision, specs: &SavedSpecs) -> bool {
 }
 
 /// Returns true if the specs are those of a revision.
-pub fn is_same(revision: &Revision, specs: &SavedSpecs) -> bool {
+pub fn is_same<'a>(
+    revision: &Revision,
+    specs: impl IntoIterator<Item = (&'a String, &'a SavedService)>,
+) -> bool {
     let size = |version: &ServiceVersion| (version.hash, version.containers.len());
     let known = revision
         .services
         .iter()
         .map(|(name, version)| (name, size(version)));
     known.eq(specs
-        .iter()
+        .into_iter()
         .map(|(name, saved)| (name, size(&saved.version))))
 }
 
-/// Returns true if each service is that of the latest revision, or of the one with the number `other`.
-pub fn is_mixture(revisions: &[Revision], other: u64, specs: &SavedSpecs) -> bool {
+/// Returns true if each service is that of the latest revision, or of the one with the number `other`. A completed one may be a
+/// job that a container has waited for.
+pub fn is_mixture(revisions: &[Revision], other: u64, contents: &Contents) -> bool {
     let both = || {
         revisions
             .iter()
             .filter(|revision| revision.number == other)
             .chain(revisions.last())
     };
-    specs.iter().all(|(name, saved)| {
-        both().any(|revision| {
-            revision
-                .services
-                .get(name)
-                .is_some_and(|known| known.hash == saved.version.hash)
-        })
+    contents.specs.iter().all(|(name, saved)| {
+        contents.completed.contains(name)
+            || both().any(|revision| {
+                revision
+                    .services
+                    .get(name)
+                    .is_some_and(|known| known.hash == saved.version.hash)
+            })
     })
 }
 
@@ -143,9 +157,10 @@ pub fn revision(
     settled: Settled,
     author: Author,
     before: &SavedSpecs,
-    specs: &SavedSpecs,
+    contents: &Contents,
     blob: BlobId,
 ) -> Revision {
+    let specs = &contents.specs;
     Revision {
         number,
         at: settled.at,
@@ -155,7 +170,7 @@ pub fn revision(
             .iter()
             .map(|(name, saved)| (name.clone(), saved.version.clone()))
             .collect(),
-        completed: BTreeSet::new(),
+        completed: contents.completed.clone(),
         source: settled.source,
         specs: blob,
         images: specs

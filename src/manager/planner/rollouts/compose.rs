@@ -13,15 +13,15 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::PlannedChange;
 use flotilla_model::files::{Bind, FileMount, Storage, edit_list, paths};
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::revision::ProjectKey;
-use flotilla_model::{ContainerId, Team};
+use flotilla_model::revision::{ProjectKey, Revision};
+use flotilla_model::{ContainerId, Placement, Team};
 use flotilla_state::Object;
 use serde_json::{Value, json};
 
 use super::{Failure, check_uploads, missing_image};
 use crate::access;
 use crate::deploys::outcome::{TRIAL_TIME, defect};
-use crate::deploys::{observed, was_stopped};
+use crate::deploys::{observed, requests, services_and_jobs, was_stopped};
 use crate::files::stored;
 use crate::revisions::compose::{Replica, SavedReplica, unobserved};
 use crate::revisions::{SavedService, SavedSpecs, differences};
@@ -43,6 +43,8 @@ pub struct ServicePlan {
     pub surplus: Vec<ContainerId>,
     /// The unchanged containers that were stopped or have failed. They are started with the new ones.
     pub stopped: Vec<ContainerId>,
+    /// The containers that an earlier attempt has restored and started. They have yet to prove healthy.
+    pub unproven: Vec<ContainerId>,
     /// The networks that the new containers need.
     pub networks: Vec<String>,
     /// What the new containers will lack.
@@ -54,6 +56,7 @@ pub fn plan(
     view: &View<'_>,
     project: &ProjectKey,
     current: &[(Replica, SavedService)],
+    revision: &Revision,
     target: &SavedSpecs,
 ) -> Result<Vec<ServicePlan>, ApiError> {
     if let Some(name) = unobserved(view, project) {
@@ -66,14 +69,26 @@ pub fn plan(
         by_service.entry(&*found.0.service).or_default().push(found);
     }
     let adds_service = target.keys().any(|name| !by_service.contains_key(&**name));
+    let (_, jobs) = services_and_jobs(view, project);
+    let latest = view.cluster.revisions(project).last();
     let mut plans = Vec::new();
     for (name, saved) in in_start_order(target) {
         let replicas = by_service.remove(name).unwrap_or_default();
-        let is_job = saved.replicas.iter().all(|replica| !replica.runs);
         let own = replicas.first().map(|(_, own)| own);
-        let Some(mut plan) = plan_service(name, replicas, saved).filter(|_| !is_job) else {
+        let recorded = latest.and_then(|latest| latest.services.get(name));
+        let is_recorded = recorded.is_some_and(|it| it.hash == saved.version.hash);
+        let Some(mut plan) = plan_service(name, replicas, saved, is_recorded) else {
             continue;
         };
+        if revision.completed.contains(name) || jobs.contains(name) {
+            let why = "it had exited in that revision, and does not run again".to_owned();
+            let is_different = own.is_some_and(|own| own.version.hash != saved.version.hash);
+            plans.extend(is_different.then(|| ServicePlan {
+                change: PlannedChange::new("service", name, "skip", why),
+                ..ServicePlan::default()
+            }));
+            continue;
+        }
         if !plan.creates.is_empty() {
             plan.networks = check_restorable(view, project, name, saved)?;
             plan.warnings
@@ -194,23 +209,17 @@ pub fn start_outcome(
 ) -> Option<Result<(), Failure>> {
     let mut is_known = true;
     for id in started {
-        let Some(placement) = view
-            .cluster
-            .placement_of(*id)
-            .or_else(|| view.cluster.replacement_of(*id))
-        else {
+        let Some(placement) = placement_of(view, *id) else {
             // Its ID may not be committed yet.
             if view.inventory.get(id).is_some() {
                 return None;
             }
-            return Some(Err(Failure::new(format!(
-                "another client has replaced or removed {}",
-                plan.change.object
-            ))));
+            return Some(Err(overtaken(plan)));
         };
         let container = observed(view, placement)?;
         let has_restarted = container.state == RunState::Running
             && !plan.stopped.contains(id)
+            && !plan.unproven.contains(id)
             && container.since.finished.is_some();
         let has_failed = has_restarted || container.health() == "unhealthy" || has_error(container);
         if let Some(defect) = defect(container).filter(|_| has_failed) {
@@ -225,14 +234,50 @@ pub fn start_outcome(
     is_known.then_some(Ok(()))
 }
 
+/// Fails if another client has replaced or removed one of the containers that a plan has `started`.
+pub fn check_still_there(
+    view: &View<'_>,
+    plan: &ServicePlan,
+    started: &[ContainerId],
+) -> Result<(), Failure> {
+    let is_there = |id: &ContainerId| {
+        let container = view.inventory.get(id);
+        placement_of(view, *id).is_some()
+            && !container.is_some_and(|it| requests::is_hidden(view.cluster, it))
+    };
+    started
+        .iter()
+        .all(is_there)
+        .then_some(())
+        .ok_or_else(|| overtaken(plan))
+}
+
+/// Returns the record of a container, or of the one that has replaced it on another node.
+fn placement_of<'a>(view: &View<'a>, id: ContainerId) -> Option<&'a Placement> {
+    let cluster = view.cluster;
+    cluster
+        .placement_of(id)
+        .or_else(|| cluster.replacement_of(id))
+        .map(|it| &**it)
+}
+
+fn overtaken(plan: &ServicePlan) -> Failure {
+    Failure::new(format!(
+        "another client has replaced or removed {}",
+        plan.change.object
+    ))
+}
+
 fn has_error(container: &Container) -> bool {
     container.exit_code().is_some_and(|code| code != 0)
 }
 
+/// `is_recorded` is true if the latest revision has the same version, so that the rollback is not responsible for its health.
 fn plan_service(
     name: &str,
     mut current: Vec<&(Replica, SavedService)>,
     saved: &SavedService,
+    is_recorded: bool,
 ) -> Option<ServicePlan> {
     let mut plan = ServicePlan::default();
     let ids: BTreeSet<_> = current
@@ -265,9 +310,11 @@ fn plan_service(
                 if own.version.hash == saved.version.hash
                     && container.state != RunState::Created =>
             {
-                plan.stopped.extend(
-                    (was_stopped(container) || has_error(container)).then_some(container.id),
-                );
+                if was_stopped(container) || has_error(container) {
+                    plan.stopped.push(container.id);
+                } else if !is_recorded {
+                    plan.unproven.push(container.id);
+                }
             }
             _ => plan.creates.push((
                 wanted.clone(),
@@ -294,7 +341,7 @@ fn plan_service(
         Some(_)
             if plan.creates.is_empty() && plan.surplus.is_empty() && plan.leftovers.is_empty() =>
         {
-            return None;
+            plan.unproven.first().map(|_| "check")?
         }
         Some(_) => "update",
     };

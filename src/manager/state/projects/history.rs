@@ -1,4 +1,4 @@
-//! What projects have deployed: their revisions, their pushed files, and the logs of their replaced containers.
+//! What projects have deployed: their revisions, and the logs of their replaced containers.
 //!
 //! **Invariant**: every blob that a step carries is either recorded or released.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flotilla_model::TeamName;
 use flotilla_model::files::Version;
 use flotilla_model::revision::{FailedRollback, KeptLog, ProjectHistory, ProjectKey, Revision};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{Change, Cluster, Refusal, rotation};
@@ -16,8 +16,8 @@ use crate::{Change, Cluster, Refusal, rotation};
 /// The number of logs that are kept of one project, so that a busy one cannot evict the others'.
 const MAX_PROJECT_LOGS: usize = 200;
 const MAX_LOGS: usize = 2000;
-/// The number of volumes whose last push is known.
-const MAX_PUSHES: usize = 1000;
+/// How long a project that a failed rollback has left without containers can still be rolled back.
+const RETRY_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 
 /// A change to the histories.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ const MAX_PUSHES: usize = 1000;
 pub enum HistoryStep {
     /// Adds a project's next revision.
     Record(ProjectKey, Box<Revision>),
-    /// Adds to the completed services of the revision with this number.
+    /// Sets the completed services of the revision with this number.
     Complete(ProjectKey, u64, BTreeSet<String>),
     /// Records that a client pushes this version of its files into a volume.
     Push(String, Version),
@@ -83,26 +83,27 @@ impl Cluster {
         deployed.flat_map(|(_, history)| &history.revisions)
     }
 
-    /// Returns true if a stack has services, or a project has one of the containers of its latest revision.
+    /// Returns true if a stack has services, or a project has one of the containers of its latest revision. A rollback may
+    /// have replaced all of those, so it counts too, also for a while after it has failed.
     pub fn is_deployed(&self, project: &ProjectKey) -> bool {
         if project.is_stack {
             return self.services_in(project).next().is_some();
         }
-        let services = self
-            .revisions(project)
+        let (revisions, failed) = (self.revisions(project), self.failed_rollback(project));
+        let target =
+            failed.and_then(|failed| revisions.iter().find(|it| it.number == failed.target));
+        let services = revisions
             .last()
             .into_iter()
-            .flat_map(|latest| latest.services.values());
+            .chain(target)
+            .flat_map(|it| it.services.values());
         let mut placements = services
             .flat_map(|service| &service.containers)
             .filter_map(|name| self.placement_named(name));
         placements.any(|placement| placement.team == project.team)
             || self.deploys_in(&project.name).next().is_some()
-    }
-
-    /// Returns the time and the version of the last `flotilla files push` into a volume.
-    pub fn last_push(&self, volume: &str) -> Option<(Timestamp, Version)> {
-        self.projects.pushes.get(volume).copied()
+            || self.rollout(project).is_some()
+            || failed.is_some_and(|failed| self.now.duration_since(failed.at) < RETRY_PERIOD)
     }
 
     /// Returns the logs of replaced containers, oldest first.
@@ -124,12 +125,10 @@ pub(crate) fn step(cluster: &mut Cluster, step: HistoryStep) -> Result<Change, R
                 .iter()
                 .position(|revision| revision.number == number)
             {
-                cluster.projects_mut().history_mut(&project).revisions[at]
-                    .completed
-                    .extend(services);
+                cluster.projects_mut().history_mut(&project).revisions[at].completed = services;
             }
         }
-        HistoryStep::Push(volume, version) => note_push(cluster, volume, version),
+        HistoryStep::Push(volume, version) => super::pushes::record(cluster, volume, version),
         HistoryStep::KeepLog(log) => keep_log(cluster, *log),
         HistoryStep::Expire {
             logs_before,
@@ -195,19 +194,6 @@ fn trim(cluster: &mut Cluster, project: &ProjectKey, limit: usize) {
 fn forget(cluster: &mut Cluster, project: &ProjectKey) {
     trim(cluster, project, 0);
     cluster.projects_mut().histories.remove(project);
-}
-
-fn note_push(cluster: &mut Cluster, volume: String, version: Version) {
-    let (now, pushes) = (cluster.now, &mut cluster.projects_mut().pushes);
-    pushes.insert(volume, (now, version));
-    if pushes.len() > MAX_PUSHES
-        && let Some(oldest) = pushes
-            .iter()
-            .min_by_key(|(_, (at, _))| *at)
-            .map(|(volume, _)| volume.clone())
-    {
-        pushes.remove(&oldest);
-    }
 }
 
 fn keep_log(cluster: &mut Cluster, log: KeptLog) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod history;
 pub(crate) mod pre_deploy;
+mod pushes;
 pub(crate) mod rollouts;
 
 use std::sync::Arc;
@@ -81,7 +82,8 @@ pub(crate) fn keeps_file(cluster: &Cluster, file: &ServiceFile) -> bool {
             .revisions(&stack)
             .iter()
             .any(|revision| revision.files.contains(&file.id))
-            && cluster.is_deployed(&stack)
+            // A rollout that renames all services removes them first.
+            && (cluster.is_deployed(&stack) || cluster.rollout(&stack).is_some())
     };
     file.labels.get(labels::STACK).is_some_and(is_in_revision)
         || cluster

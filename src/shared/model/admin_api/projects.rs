@@ -110,7 +110,7 @@ pub struct RolloutPlan {
 pub struct PlannedChange {
     /// Its kind and name, such as `service shop_web`.
     pub object: String,
-    /// `create`, `restart`, `update` (without a restart), `run`, `rotate` or `remove`.
+    /// `create`, `restart`, `update` (without a restart), `run`, `rotate`, `remove`, `check` (only its health) or `skip`.
     pub action: String,
     /// The settings that change.
     pub detail: String,
