@@ -4,6 +4,7 @@ mod audit;
 mod builds;
 mod hosts;
 mod owners;
+mod revisions;
 mod roles;
 mod sockets;
 mod teams;
@@ -26,6 +27,7 @@ pub(crate) fn cases() -> Vec<Case> {
         builds::cases(),
         hosts::cases(),
         owners::cases(),
+        revisions::cases(),
         roles::cases(),
         sockets::cases(),
         teams::cases(),
