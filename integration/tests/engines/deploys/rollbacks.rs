@@ -24,6 +24,10 @@ pub(super) fn cases() -> Vec<Case> {
             too_large,
         ),
         case("a_reboot_does_not_turn_a_service_into_a_job", reboot),
+        case(
+            "a_reboot_does_not_turn_a_job_into_a_service",
+            job_before_reboot,
+        ),
         case("a_failed_first_migration_gets_no_revision", first_migration),
         case("a_rescheduled_container_keeps_its_configs", copied_files),
     ]
@@ -184,6 +188,32 @@ services:
         &cluster.flotilla("rollback shop --dry-run")?.stderr,
         &["shop-db-1 gets an empty volume at /db"],
     )
+}
+
+/// After the reboot, the exit of `seed` looks like one that the engine's shutdown has caused.
+fn job_before_reboot(lab: &Lab) -> Result<()> {
+    let mut cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
+    let deploy = |cluster: &Cluster, version: &str, services: &str| {
+        let file = format!(
+            "services: {{web: {{{IDLE}, environment: [VERSION={version}]}}, seed: {{image: busybox, command: echo {version}}}}}"
+        );
+        Project::new(cluster, "shop", &file)?.ok(&format!("up -d {services}"))
+    };
+    deploy(&cluster, "v1", "web seed")?;
+    cluster.assert_output("wait shop-seed-1", "0")?;
+    ensure!(history(&cluster)?.len() == 1, "the deploy has no revision");
+    cluster.manager.stop()?;
+    lab.host(0).stop_engine()?;
+    lab.host(0).start_engine()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(1)?;
+    deploy(&cluster, "v2", "web")?;
+    deploy(&cluster, "v3", "web seed")?;
+    assert_contains(
+        &cluster.flotilla("rollback shop")?.ok()?,
+        &["restore revision 2", "skip"],
+    )?;
+    cluster.assert_output("logs shop-seed-1", "v3")
 }
 
 /// The service exits with 0 when its engine stops it, and has no restart policy.

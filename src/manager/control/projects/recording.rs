@@ -323,7 +323,13 @@ impl Projects {
             let failed = latest
                 .map(|latest| compose::failed_additions(view, &replicas, latest))
                 .unwrap_or_default();
-            let completed = compose::completed(view, &replicas, &failed);
+            let mut known = failed.clone();
+            known.extend(
+                latest
+                    .into_iter()
+                    .flat_map(|latest| compose::still_completed(&replicas, latest)),
+            );
+            let completed = compose::completed(view, &replicas, &known);
             Some((
                 compose::settled(view, project, &replicas)?,
                 replicas,

@@ -89,6 +89,13 @@ pub fn completed(
     names
 }
 
+/// Returns the completed services of a revision that still have its containers.
+pub fn still_completed(replicas: &[Replica], latest: &Revision) -> BTreeSet<String> {
+    services_where(replicas, |replica| {
+        latest.completed.contains(&replica.service) && replica.placement.at <= latest.at
+    })
+}
+
 /// Returns the services that a revision lacks, and that have failed for good. Such is the first migration of a release that was
 /// rolled back, because no container waits for it any more.
 pub fn failed_additions(
