@@ -299,6 +299,7 @@ pub(super) fn add_service(
             job_began: Some(cluster.now),
             job_planned: None,
             is_in_run: false,
+            is_cancelled: false,
             tasks_created: 0,
             task_ports: Vec::new(),
             team,
@@ -373,6 +374,7 @@ pub(super) fn update_service(
     cluster.changes = next;
     if service.spec.version != before.spec.version {
         service.is_in_run = runs_now;
+        service.is_cancelled = false;
     }
     let is_paused_on_trial = service.spec.version == before.spec.version
         && before

@@ -86,6 +86,9 @@ pub struct Service {
     /// A run is in progress. A scheduled job gets tasks only during a run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_in_run: bool,
+    /// A failed deploy has cancelled the job's run. It gets no further tasks, and no service waits for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
     /// The number of tasks ever created, from which task IDs are derived.
     #[serde(default)]
     #[serde(rename = "tasks_made")]

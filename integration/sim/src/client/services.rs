@@ -369,10 +369,12 @@ fn is_of_latest_run(task: &Value, services: &[Value]) -> bool {
 }
 
 fn read_service(object: &Value) -> Option<Service> {
+    let update = &object["UpdateStatus"];
     Some(Service {
         id: text(&object["ID"]),
         spec: ServiceSpec::parse(&object["Spec"].to_string()).ok()?,
-        update: text(&object["UpdateStatus"]["State"]),
+        update: text(&update["State"]),
+        is_cancelled: update["State"] == "paused" && update["StartedAt"].is_null(),
     })
 }
 

@@ -64,10 +64,11 @@ pub fn decide(view: &View<'_>, rollout: &Rollout, term_age: Duration) -> Option<
 
 /// Describes the state of each service.
 pub fn describe(view: &View<'_>, rollout: &Rollout) -> BTreeMap<String, String> {
-    let existing = rollout
-        .awaited
-        .iter()
-        .filter(|(id, _)| view.cluster.service(**id).is_some());
+    let existing = rollout.awaited.iter().filter(|(id, _)| {
+        view.cluster
+            .service(**id)
+            .is_some_and(|it| !it.is_cancelled)
+    });
     let text = |state| match state {
         State::Ready => "ready".to_owned(),
         State::Working(text) => text,

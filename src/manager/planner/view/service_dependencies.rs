@@ -96,7 +96,7 @@ fn missing_of(view: &View<'_>, waiting: &Service, dependency: &Dependency) -> Op
         Condition::Healthy => (tasks.any(|task| is_healthy(task)), "be healthy"),
         Condition::Completed => (has_completed(view, service), "complete"),
     };
-    (!is_met).then_some(missing)
+    (!is_met && !service.is_cancelled).then_some(missing)
 }
 
 /// Returns true if a job has all its completions, or if the last task of each slot has ended with 0.

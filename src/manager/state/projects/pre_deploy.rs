@@ -57,8 +57,14 @@ impl Cluster {
 
     /// Returns true if a service only runs the command of another.
     pub fn is_pre_deploy_job(&self, service: ServiceId) -> bool {
+        self.pre_deploy_owner(service).is_some()
+    }
+
+    /// Returns the service whose command a job runs. A failed deploy may have removed that service.
+    pub fn pre_deploy_owner(&self, job: ServiceId) -> Option<ServiceId> {
         self.pre_deploys()
-            .any(|(_, command)| command.job.is_some_and(|(job, _)| job == service))
+            .find(|(_, command)| command.job.is_some_and(|(id, _)| id == job))
+            .map(|(owner, _)| *owner)
     }
 }
 
@@ -114,6 +120,10 @@ pub(crate) fn step(
         PreDeployStep::Start(_) => {}
         PreDeployStep::Finish { failure } => {
             if let Some((job, _)) = command.job.take_if(|(_, of)| *of == run) {
+                // A superseded run that never began has no outcome.
+                if failure.is_some() || cluster.tasks_of(job).any(|task| task.has_ended()) {
+                    super::rollouts::note_outcome(cluster, id, run, failure.clone());
+                }
                 services::remove_service(cluster, job);
             }
             if is_due {

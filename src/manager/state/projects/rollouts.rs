@@ -3,11 +3,9 @@
 //! **Invariant**: one command changes all specs, secrets and configs of a stack, and one command restores them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use api_compat::swarm::task_state::TaskState;
 use flotilla_model::revision::{FailedRollback, ProjectKey};
-use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, Task, VersionedSpec};
+use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, VersionedSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -296,6 +294,26 @@ pub(super) fn restart_timeout(cluster: &mut Cluster, service: ServiceId) -> bool
     true
 }
 
+/// Records the outcome of a run that began before the rollout, so that a reversal does not repeat it.
+pub(super) fn note_outcome(
+    cluster: &mut Cluster,
+    service: ServiceId,
+    run: u64,
+    failure: Option<String>,
+) {
+    let Some((project, _)) = cluster.rollout_of(service) else {
+        return;
+    };
+    edit(cluster, &project.clone(), |rollout| {
+        let stored = &mut rollout.awaited.get_mut(&service)?.command;
+        let command = stored.take_if(|command| command.due == Some(run))?;
+        *stored = failure
+            .is_some()
+            .then_some(PreDeploy { failure, ..command });
+        Some(())
+    });
+}
+
 fn begin(
     cluster: &mut Cluster,
     project: &ProjectKey,
@@ -403,14 +421,7 @@ fn restore(cluster: &mut Cluster, id: ServiceId, awaited: &Awaited) -> Result<()
     }
     // With its former spec a job would run again, and with the new one it would run for the failed release.
     if before.read().is_ok_and(|spec| spec.runs_once()) {
-        let has_begun = |task: &Arc<Task>| {
-            service.is_current(task)
-                && (task.state == TaskState::Complete
-                    || (task.state == TaskState::Running && task.attempts.all == 0))
-        };
-        if !cluster.tasks_of(id).any(has_begun) {
-            services::remove_service(cluster, id);
-        }
+        services::edit_service(cluster, id, |job| job.is_cancelled = true);
         return Ok(());
     }
     let version = service.version;

@@ -72,6 +72,8 @@ pub struct Service {
     pub spec: ServiceSpec,
     /// The state of its latest update. Empty if there was none.
     pub update: String,
+    /// It is a job of a failed deploy, and reports that it gets no further tasks.
+    pub is_cancelled: bool,
 }
 
 /// A task.
@@ -398,6 +400,7 @@ impl ServiceCheck<'_> {
         let wanted = match self.service.spec.mode {
             Mode::Replicated { replicas } => replicas,
             Mode::ReplicatedJob { .. } if self.is_busy_job() => return None,
+            _ if self.service.is_cancelled => return None,
             Mode::ReplicatedJob { total, .. } => total,
             // A node may have left, or refuse tasks.
             Mode::Global | Mode::GlobalJob => self.capacities.len() as u64,
@@ -447,6 +450,10 @@ impl ServiceCheck<'_> {
             return Some(format!("{} is stuck in shutdown", stuck.id));
         }
         match tasks.iter().rfind(|task| task.is_live()) {
+            Some(task) if self.service.is_cancelled && task.state != TaskState::Running => {
+                (task.idle > STUCK_AFTER).then(|| "the cancelled job has a waiting task".to_owned())
+            }
+            None if self.service.is_cancelled => None,
             Some(task) => self.needless_wait(task, tasks),
             None if !kept || self.restarts_exhausted(tasks) || self.is_busy_job() => None,
             None => {

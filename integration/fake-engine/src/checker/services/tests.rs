@@ -9,6 +9,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (ServiceListin
         id: "api".to_owned(),
         spec: ServiceSpec::parse(&spec.to_string()).expect("a spec"),
         update: update.to_owned(),
+        is_cancelled: update == "cancelled",
     };
     let mut containers = Vec::new();
     let tasks = tasks.split(", ").filter(|text| !text.is_empty());
@@ -194,6 +195,13 @@ fn job_slot_completes_once() {
     );
     assert_violation(&job, "", "1:complete", "api has 1 slots instead of 2");
     assert_violation(&job, "", "1:running", "");
+    assert_violation(&job, "cancelled", "1:failed", "");
+    assert_violation(
+        &job,
+        "cancelled",
+        "1:pending=no node fits",
+        "api.1: the cancelled job has a waiting task",
+    );
 }
 
 #[test]

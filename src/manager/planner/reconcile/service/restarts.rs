@@ -93,6 +93,9 @@ pub(super) fn standby_for(
     tasks: &[ObservedTask<'_>],
     lost: &Task,
 ) -> Option<TaskStep> {
+    if context.service.is_cancelled {
+        return None;
+    }
     let orphaned = Task {
         state: TaskState::Orphaned,
         state_since: context.view.now,

@@ -11,6 +11,16 @@ use flotilla_model::{Availability, Node, NodeId, Slot, Task};
 use super::{ObservedTask, Plan, ServiceContext, restarts};
 
 pub(super) fn reconcile(context: &ServiceContext<'_>, next: &mut Plan) {
+    if context.service.is_cancelled {
+        let tasks = context.slots.values().flatten().copied();
+        let unstarted = tasks.filter(|seen| {
+            seen.is_live() && seen.task.state < TaskState::Running && !seen.observation.is_up()
+        });
+        remove(&Vec::from_iter(unstarted), next);
+        if !next.steps.is_empty() {
+            return;
+        }
+    }
     match context.spec.mode {
         Mode::Replicated { replicas } => replicated(context, replicas, next),
         Mode::ReplicatedJob {
@@ -118,7 +128,7 @@ fn global(context: &ServiceContext<'_>, next: &mut Plan) {
 /// Adds a task to an empty slot, if the restart policy allows it.
 fn fill(context: &ServiceContext<'_>, slot: Slot, next: &mut Plan) {
     let tasks = context.tasks_in(slot);
-    if !tasks.iter().any(ObservedTask::is_live) {
+    if !context.service.is_cancelled && !tasks.iter().any(ObservedTask::is_live) {
         let step = restarts::next_in(context, slot, tasks);
         step.into_iter().for_each(|step| next.step(step));
     }

@@ -71,6 +71,9 @@ impl ListCache {
 impl CachedList {
     fn update(&mut self, view: &View<'_>, with_status: bool) {
         let mut changed = changes::services(view.cluster, &self.seen);
+        let commands = changed.iter().filter_map(|id| view.cluster.pre_deploy(*id));
+        let jobs = Vec::from_iter(commands.filter_map(|command| command.job));
+        changed.extend(jobs.into_iter().map(|(job, _)| job));
         if with_status {
             let unreachable = view.inventory.nodes().filter(|node| !node.is_up());
             let unreachable = unreachable.map(|node| node.info.id).collect();
@@ -115,9 +118,10 @@ impl Item {
     fn of(view: &View<'_>, service: &Service, with_status: bool) -> Self {
         let mut spec = service.spec.read().ok();
         // Otherwise `docker stack deploy --prune` would remove it, and interrupt a migration.
-        if let Some(spec) = spec
-            .as_mut()
-            .filter(|_| view.cluster.is_pre_deploy_job(service.id))
+        // A job without its service stays listed, because nothing else would let `docker stack rm` end it.
+        let owner = view.cluster.pre_deploy_owner(service.id);
+        if let Some(spec) = &mut spec
+            && owner.is_some_and(|owner| view.cluster.service(owner).is_some())
         {
             spec.labels.remove(labels::STACK);
         }

@@ -49,15 +49,7 @@ fn service_with_spec(view: &View<'_>, service: &Service, spec: &str, with_status
             ports: &ports,
             virtual_ips: virtual_ips(view, service),
         },
-        update_status: service
-            .update
-            .as_ref()
-            .map(|update| responses::UpdateStatus {
-                state: update_state(update.state),
-                started_at: Some(update.started_at),
-                completed_at: update.completed_at,
-                message: &update.message,
-            }),
+        update_status: update_status(service),
         service_status: with_status.then(|| status(view, service, read.as_ref())),
         job_status: service
             .job_began
@@ -96,6 +88,26 @@ fn with_prefix(view: &View<'_>, network: NetworkId, address: &str) -> String {
     let overlay = network.and_then(|network| network.overlay.as_ref());
     let bits = overlay.map_or(32, |overlay| overlay.subnet.bits());
     format!("{address}/{bits}")
+}
+
+fn update_status(service: &Service) -> Option<responses::UpdateStatus<'_>> {
+    if service.is_cancelled {
+        return Some(responses::UpdateStatus {
+            state: responses::UpdateState::Paused,
+            started_at: None,
+            completed_at: None,
+            message: "the deploy of its stack has failed, so the job gets no further tasks",
+        });
+    }
+    service
+        .update
+        .as_ref()
+        .map(|update| responses::UpdateStatus {
+            state: update_state(update.state),
+            started_at: Some(update.started_at),
+            completed_at: update.completed_at,
+            message: &update.message,
+        })
 }
 
 fn update_state(state: UpdateState) -> responses::UpdateState {
