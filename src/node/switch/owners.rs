@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use crate::configuration::Member;
 use crate::{Configuration, Subnet};
 
-/// The end of an address, and a hash of its container's name.
+/// The end of an address, and a hash of its container's identity.
 type Entry = [u8; 4];
 
 /// The revision and the entries of a switch's own block, as sent to its peers.
@@ -59,12 +59,19 @@ pub fn remove(configuration: &mut Configuration, gone: &[Ipv4Addr]) {
     }
 }
 
+/// Returns the short ID among a member's names. The first name is the container's, which a deploy changes while it serves.
+fn identity(member: &Member) -> &str {
+    let is_short_id =
+        |name: &&String| name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let short_id = member.names.iter().skip(1).find(is_short_id);
+    short_id.or(member.names.first()).map_or("", String::as_str)
+}
+
 fn entry(member: &Member) -> Entry {
-    let name = member.names.first().map_or("", String::as_str);
     let step = |hash: u16, byte| hash.wrapping_mul(251).wrapping_add(u16::from(byte));
     let ([.., third, fourth], [high, low]) = (
         member.address.octets(),
-        name.bytes().fold(0, step).to_be_bytes(),
+        identity(member).bytes().fold(0, step).to_be_bytes(),
     );
     [third, fourth, high, low]
 }
@@ -76,10 +83,11 @@ mod tests {
     use super::*;
 
     /// A node with the block 10.99.`node`.0/24. These containers are on node 2, and the first one serves `shop`.
+    /// Spaces separate the names of a container.
     fn configuration(node: u8, revision: u64, names: &[&str]) -> Configuration {
         let members = names.iter().zip(2..);
         let members = members
-            .map(|(name, last)| json!({"address": format!("10.99.2.{last}"), "names": [name]}));
+            .map(|(name, last)| json!({"address": format!("10.99.2.{last}"), "names": Vec::from_iter(name.split(' '))}));
         let configuration = json!({
             "format": 1, "revision": revision, "network": "ov", "block": format!("10.99.{node}.0/24"),
             "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"}, "members": Vec::from_iter(members),
@@ -106,5 +114,16 @@ mod tests {
             let left = (own.members.len(), own.virtual_addresses[0].members.len());
             assert_eq!(left, expected, "{revision} {names:?}");
         }
+    }
+
+    #[test]
+    fn a_renamed_container_keeps_its_address() {
+        let own = configuration(1, 5, &["shop-web-1 web 0123456789ab"]);
+        let gone = |names| {
+            let peer = configuration(2, 6, &[names]);
+            outdated(&own, peer.block, &encode(&peer)).len()
+        };
+        assert_eq!(gone("old_shop-web-1 shop-web-1 web 0123456789ab"), 0);
+        assert_eq!(gone("shop-web-1 web ba9876543210"), 1);
     }
 }

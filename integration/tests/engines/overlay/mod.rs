@@ -73,6 +73,7 @@ fn cases() -> Vec<Case> {
             "a_created_container_gets_an_alias_by_connecting_again",
             aliases::connected_again,
         ),
+        case("an_alias_resolves_throughout_a_rename", aliases::renamed),
         case("missing_overlay_components_are_recreated", cluster::heals),
         case(
             "containers_are_reached_while_their_engine_restarts",
