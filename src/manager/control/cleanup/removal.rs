@@ -106,9 +106,12 @@ impl Cleanup {
 
     /// Finds the container of a create that was abandoned, with an unknown outcome, while its node was down.
     fn find_unbound(&self, tombstone: &Tombstone) -> Option<ContainerId> {
-        let named = self.core.fleet.inventory.named(&tombstone.name);
-        let existing = named.iter().find(|it| is_removed_unbound(it, tombstone));
-        existing.map(|container| container.id)
+        self.core.view(|view| {
+            // A deploy may have changed its reserved name.
+            let mut on_node = view.inventory.on_node(&tombstone.node);
+            let existing = on_node.find(|it| is_removed_unbound(it, tombstone));
+            existing.map(|container| container.id)
+        })
     }
 
     /// Removes a container on its engine. Without `force`, a container that a user has started in the meantime stays.

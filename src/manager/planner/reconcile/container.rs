@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use api_compat::networks::create::Create;
+use flotilla_model::deploy::replica_of_predecessor;
 use flotilla_model::inventory::{Classification, ClusterNetwork, Container, RunState};
 use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
@@ -43,10 +44,14 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
         (None, None) => return Vec::new(),
     };
     let existing = view.inventory.named(name);
-    let existing = existing
-        .iter()
-        .find(|existing| existing.request == Some(request));
-    if let Some(existing) = existing {
+    // A deploy may have renamed the reservation since its create was sent.
+    let in_deploy = placement.filter(|placement| placement.deploy.is_some());
+    let on_node = in_deploy.into_iter().flat_map(|placement| {
+        let all = view.inventory.on_node(&placement.node);
+        all.filter(|it| it.request == Some(request) && matches_reservation(it, placement))
+    });
+    let mut candidates = existing.iter().chain(on_node);
+    if let Some(existing) = candidates.find(|it| it.request == Some(request)) {
         return seen(view, progress, existing);
     }
     match placement {
@@ -343,8 +348,14 @@ pub fn is_removed_unbound(container: &Container, tombstone: &Tombstone) -> bool 
 }
 
 fn has_node_and_name(container: &Container, tombstone: &Tombstone) -> bool {
-    tombstone.node == container.host.id
-        && container.names.iter().any(|name| **name == *tombstone.name)
+    tombstone.node == container.host.id && has_reserved_name(container, &tombstone.name)
+}
+
+/// Returns true if the container has this name, or had it before a deploy made it a predecessor or restored it.
+fn has_reserved_name(container: &Container, reserved: &str) -> bool {
+    let replica = replica_of_predecessor(reserved).unwrap_or(reserved);
+    let mut names = container.names.iter();
+    names.any(|name| replica_of_predecessor(name).unwrap_or(name) == replica)
 }
 
 /// Returns true if the container has exited, so that its resources are free. A container that never started keeps
@@ -355,8 +366,7 @@ fn has_ended(container: &Container) -> bool {
 
 /// Returns true if the container belongs to the reservation. Labels alone prove nothing.
 pub fn matches_reservation(container: &Container, placement: &Placement) -> bool {
-    container.host.id == placement.node
-        && container.names.iter().any(|name| **name == *placement.name)
+    container.host.id == placement.node && has_reserved_name(container, &placement.name)
 }
 
 /// Returns the placement of a replacement that is not bound yet. It may still be discarded: its image has to be
