@@ -63,6 +63,7 @@ impl Doctor {
             ..Environment::of_this_process()
         };
         let config = Config::load(flags, self.config, &environment)?;
+        config.apply_ssh_config();
         let tls_port = config.listen.iter().find_map(|listen| match listen {
             Listen::Tls(address) if address.port() != 0 => Some(address.port()),
             _ => None,

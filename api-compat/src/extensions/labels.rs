@@ -86,6 +86,8 @@ pub const LOCAL_EDITS: &str = "com.flotilla.local-edits";
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
 /// What happens when a container becomes unhealthy: `restart` or `ignore`.
 pub const ON_UNHEALTHY: &str = "com.flotilla.on-unhealthy";
+/// How long the container's create waits for capacity, such as `10m`.
+pub const WAIT: &str = "com.flotilla.wait";
 /// The minimum number of replicas that must keep running while nodes are drained.
 pub const MIN_AVAILABLE: &str = "com.flotilla.min-available";
 /// `true` for a container or task that must never run twice, even during a network partition.
@@ -230,7 +232,7 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 21] = [
+const CONTAINER_LABELS: [&str; 22] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
@@ -240,6 +242,7 @@ const CONTAINER_LABELS: [&str; 21] = [
     LOCAL_EDITS,
     ON_NODE_LOSS,
     ON_UNHEALTHY,
+    WAIT,
     MIN_AVAILABLE,
     EXCLUSIVE,
     SOCKET,
@@ -337,6 +340,7 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
         (CONSTRAINT, ..) => "use --constraint, or deploy.placement in a stack file".to_owned(),
         (UPDATE, ..) => "use --update-order, or deploy.update_config in a stack file".to_owned(),
         (ON_UNHEALTHY, ..) => "a service always replaces its unhealthy tasks".to_owned(),
+        (WAIT, ..) => "a task always waits for capacity".to_owned(),
         (_, None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         _ => format!(
             "valid service labels are {}, {RESOURCE}",

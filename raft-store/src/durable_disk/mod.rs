@@ -12,7 +12,6 @@ mod tests;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::ops::{Bound, RangeInclusive};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -341,7 +340,9 @@ impl DurableDisk {
 fn create_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).create(true).truncate(false);
-    options.mode(0o600).open(path)
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
+    options.open(path)
 }
 
 /// Locks the file. Errors use `name` for it.

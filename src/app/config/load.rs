@@ -31,10 +31,20 @@ impl Config {
         config.check_joining()?;
         engines::check_files(&config.engines)?;
         config.read_switch_images()?;
+        if let Some(path) = config.ssh_config.clone() {
+            std::fs::File::open(&path).map_err(|source| Error::File { path, source })?;
+        }
         if let Some(dir) = &config.tls {
             check_files(&TlsFiles::within(dir)).map_err(Error::OwnTls)?;
         }
         Ok(config)
+    }
+
+    /// Makes all of this process's connections use the setting `ssh-config`.
+    pub(crate) fn apply_ssh_config(&self) {
+        if let Some(file) = &self.ssh_config {
+            flotilla_transport::use_ssh_config(file);
+        }
     }
 
     /// Checks that a joining manager has a token and a TLS listener for its peers.

@@ -74,6 +74,8 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The engines that join the cluster.
     pub engines: Vec<Engine>,
+    /// The configuration file for `ssh`; `None` uses its defaults.
+    pub ssh_config: Option<PathBuf>,
     /// The directory for persistent data.
     pub data: PathBuf,
     /// The format of container names in responses.
@@ -217,6 +219,7 @@ impl Config {
             token: sources.one("token", |from| &from.token, token)?,
             advertise: sources.one("advertise", |from| &from.advertise, manager_address)?,
             engines,
+            ssh_config: sources.path("ssh-config", |from| &from.ssh_config)?,
             data: data(&sources, environment)?,
             names: sources
                 .one("names", |from| &from.names, names)?

@@ -21,6 +21,7 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("default-memory", |from| &from.default_memory),
     ("survive-node-loss", |from| &from.survive_node_loss),
     ("random-ports", |from| &from.random_ports),
+    ("create-wait", |from| &from.create_wait),
     ("on-node-loss", |from| &from.on_node_loss),
     ("engine-grace", |from| &from.engine_grace),
     ("outage-grace", |from| &from.outage_grace),

@@ -100,6 +100,10 @@ pub struct Settings {
     #[serde(deserialize_with = "many")]
     pub engine_tls: Vec<String>,
 
+    /// Connect to ssh:// engines with this ssh configuration file [default: the user's and the system's]
+    #[arg(long, value_name = "FILE")]
+    pub ssh_config: Option<String>,
+
     /// IP address reported for an engine's published ports (repeatable)
     ///
     /// Remote clients need it for engines connected through a Unix socket. NAME is the name from --engine, and is
@@ -253,6 +257,13 @@ pub struct Settings {
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub survive_node_loss: Option<String>,
+
+    /// How long the create of a container waits for free capacity before it fails [default: 0]
+    ///
+    /// Creates wait in a fair queue, until their client disconnects. The label `com.flotilla.wait` takes precedence.
+    #[arg(long, value_name = "DURATION")]
+    #[serde(deserialize_with = "text")]
+    pub create_wait: Option<String>,
 
     /// Action for containers with a restart policy when their node is lost: `move` or `hold` [default: move]
     ///
@@ -438,6 +449,7 @@ impl Settings {
             advertise: one("advertise"),
             engine: many("engine"),
             engine_tls: many("engine-tls"),
+            ssh_config: one("ssh-config"),
             address: many("address"),
             data: one("data"),
             names: one("names"),
@@ -475,6 +487,7 @@ impl Settings {
             default_memory: one("default-memory"),
             survive_node_loss: one("survive-node-loss"),
             on_node_loss: one("on-node-loss"),
+            create_wait: one("create-wait"),
             engine_grace: one("engine-grace"),
             outage_grace: one("outage-grace"),
             keep_replaced: one("keep-replaced"),

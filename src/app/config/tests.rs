@@ -153,7 +153,7 @@ fn every_flag_is_a_variable_and_a_key() {
             "deploy-keys" => "apply",
             "keep-revisions" => "3",
             "local-edits" => "warn",
-            "key-rotation" => "1h",
+            "key-rotation" | "create-wait" => "1h",
             "overlay-pool" => "10.64.0.0/12",
             "default-network-driver" => "overlay",
             "pull-to" | "slots" => "2",

@@ -36,6 +36,9 @@ pub enum Error {
         /// The container's name.
         name: String,
     },
+    /// The create waits for capacity, and is to be repeated.
+    #[error("the create waits for capacity")]
+    Queued,
     /// The data of a secret or a config cannot be read.
     #[error("the data of {kind} {name} cannot be read: {why}")]
     Unreadable {

@@ -24,7 +24,9 @@ impl Command {
             | Self::StepRollout { .. }
             | Self::StepPreDeploy { .. } => REVISIONS,
             Self::SetPolicy(policy)
-                if policy.warns_of_local_edits || policy.keep_revisions.is_some() =>
+                if policy.warns_of_local_edits
+                    || policy.keep_revisions.is_some()
+                    || !policy.create_wait.is_zero() =>
             {
                 REVISIONS
             }

@@ -4,13 +4,14 @@
 //! as a program argument.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// The address of one engine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Endpoint {
-    /// `unix:///path/to/socket`: an engine on the manager's own machine.
+    /// `unix:///path/to/socket`: an engine on the manager's own machine. On Windows, also a named pipe:
+    /// `npipe:////./pipe/NAME`.
     Unix(PathBuf),
     /// `tcp://host:port`: without TLS, for loopback or a trusted network. `tcp://host:port?tls=/dir`: with TLS.
     Tcp {
@@ -96,6 +97,7 @@ impl FromStr for Endpoint {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let read = match &*scheme.to_ascii_lowercase() {
             "unix" => unix(rest),
+            "npipe" if cfg!(windows) => unix(rest),
             "tcp" => tcp(rest),
             "ssh" => ssh(rest),
             _ => Err("it must begin with unix://, tcp:// or ssh://"),
@@ -116,7 +118,9 @@ fn unix(path: &str) -> Result<Endpoint, &'static str> {
 
 fn tcp(rest: &str) -> Result<Endpoint, &'static str> {
     let (rest, tls) = match rest.split_once(TLS_MARK) {
-        Some((rest, dir)) if dir.starts_with('/') => (rest, Some(PathBuf::from(dir))),
+        Some((rest, dir)) if dir.starts_with('/') || Path::new(dir).is_absolute() => {
+            (rest, Some(PathBuf::from(dir)))
+        }
         Some(_) => {
             return Err("the directory after ?tls= must be absolute, as in ?tls=/etc/flotilla/tls");
         }
@@ -212,6 +216,7 @@ fn is_safe_argument(text: &str, also: &str) -> bool {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Unix(path) if cfg!(windows) => write!(f, "npipe://{}", path.display()),
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
             Self::Tcp { host, port, tls } => {
                 write!(f, "tcp://{}:{port}", Bracketed(host))?;

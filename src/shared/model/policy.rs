@@ -74,6 +74,9 @@ pub struct Policy {
     /// The number of revisions that are kept of each project and stack. `None` for no history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_revisions: Option<u8>,
+    /// How long a create waits for capacity, unless it has a label for that.
+    #[serde(skip_serializing_if = "Duration::is_zero")]
+    pub create_wait: Duration,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
@@ -110,6 +113,7 @@ impl Default for Policy {
             applies_deploy_keys: false,
             warns_of_local_edits: false,
             keep_revisions: None,
+            create_wait: Duration::ZERO,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
         }

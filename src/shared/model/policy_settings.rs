@@ -26,7 +26,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 38] = [
+pub const KEYS: [&str; 39] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -36,6 +36,7 @@ pub const KEYS: [&str; 38] = [
     "default-memory",
     "survive-node-loss",
     "random-ports",
+    "create-wait",
     "on-node-loss",
     "engine-grace",
     "outage-grace",
@@ -160,6 +161,7 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "survive-node-loss" => policy.survive_node_loss = survive(text)?,
         "random-ports" => policy.random_ports = random_ports(text)?,
         "on-node-loss" => policy.on_node_loss = on_node_loss(text)?,
+        "create-wait" => policy.create_wait = read_duration(text)?,
         "engine-grace" => policy.engine_grace = read_duration(text)?,
         "outage-grace" => policy.outage_grace = read_duration(text)?,
         "keep-replaced" => policy.keep_replaced = read_duration(text)?,
@@ -223,6 +225,7 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
             OnNodeLoss::Hold => "hold",
         }
         .to_owned(),
+        "create-wait" => humantime::format_duration(policy.create_wait).to_string(),
         "engine-grace" => humantime::format_duration(policy.engine_grace).to_string(),
         "outage-grace" => humantime::format_duration(policy.outage_grace).to_string(),
         "keep-replaced" => humantime::format_duration(policy.keep_replaced).to_string(),
@@ -441,6 +444,7 @@ mod tests {
             ("survive-node-loss", "warn"),
             ("random-ports", "4000-5000"),
             ("on-node-loss", "hold"),
+            ("create-wait", "10m"),
             ("engine-grace", "1m 30s"),
             ("outage-grace", "1h"),
             ("keep-replaced", "0"),

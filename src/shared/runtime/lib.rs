@@ -4,6 +4,7 @@
 //! The manager's crates get time, randomness and tasks only from here, so that the simulator can control them.
 
 pub mod clock;
+#[cfg(unix)]
 pub mod fd_budget;
 mod keyed_lock;
 pub mod spawn;

@@ -40,7 +40,8 @@ use tokio::net::TcpStream;
 
 use crate::certificates::TlsContent;
 
-pub use plain::keep_alive;
+pub use plain::{connect_local, keep_alive};
+pub use ssh::process::use_ssh_config;
 pub use tls::check_files as check_tls_files;
 
 pub use advice::{Unexplained, of_refusal as advice_for_refusal};

@@ -1,10 +1,10 @@
 //! Unix sockets, and TCP without TLS.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 use crate::resolve::LastAddresses;
 use crate::{Connection, Dial, DialFuture, HostProbe, HostProbeFuture, advice, with_timeout};
@@ -27,12 +27,30 @@ impl Dial for UnixDial {
         Box::pin(async move {
             let address = path.display().to_string();
             let connecting = async {
-                let stream = UnixStream::connect(&path).await;
-                let stream = stream.map_err(|error| advice::of_socket(error, &address))?;
-                Ok(Box::new(stream) as Connection)
+                let stream = connect_local(&path).await;
+                stream.map_err(|error| advice::of_socket(error, &address))
             };
             with_timeout(&address, connecting).await
         })
+    }
+}
+
+/// Connects to a Unix socket.
+#[cfg(unix)]
+pub async fn connect_local(path: &Path) -> io::Result<Connection> {
+    Ok(Box::new(tokio::net::UnixStream::connect(path).await?))
+}
+
+/// Connects to a named pipe. Waits without a limit while its server has no free instance.
+#[cfg(windows)]
+pub async fn connect_local(path: &Path) -> io::Result<Connection> {
+    const ERROR_PIPE_BUSY: i32 = 231;
+    loop {
+        match tokio::net::windows::named_pipe::ClientOptions::new().open(path) {
+            Err(error) if error.raw_os_error() == Some(ERROR_PIPE_BUSY) => {}
+            opened => return Ok(Box::new(opened?)),
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }
 

@@ -114,13 +114,39 @@ impl Containers {
                 Err(next) => next,
             };
             self.expect_decided(&input, attempt)?;
-            let mut attempts = CreateAttempts::new(self, &input, term, attempt);
-            loop {
-                if let Some(created) = attempts.try_once().await? {
-                    return Ok(created);
+            match input.ticket {
+                None => self.create_now(&input, &term, attempt).await,
+                Some(ticket) if attempt == 0 => {
+                    Box::pin(self.create_in_turn(input, ticket, &term)).await
+                }
+                // An earlier leader's reservation may still hold the capacity, and only this request can resume it.
+                Some(_) => {
+                    Box::pin(self.create_now(
+                        &CreateInput {
+                            ticket: None,
+                            ..input
+                        },
+                        &term,
+                        attempt,
+                    ))
+                    .await
                 }
             }
         })
+    }
+
+    pub(super) async fn create_now(
+        &self,
+        input: &CreateInput<'_>,
+        term: &Arc<Term>,
+        attempt: u8,
+    ) -> Result<Created, Error> {
+        let mut attempts = CreateAttempts::new(self, input, Arc::clone(term), attempt);
+        loop {
+            if let Some(created) = attempts.try_once().await? {
+                return Ok(created);
+            }
+        }
     }
 
     /// Returns the caller's team.
@@ -172,6 +198,12 @@ impl Containers {
                 Ok((_, reserved)) => return Ok(reserved),
                 Err(Error::Refused(Refusal::NameTaken { .. })) => {
                     self.expect_free_name(name, None).await?;
+                }
+                // It goes back to the queue.
+                Err(error @ Error::Unplaceable(Unplaceable::NoNode(_)))
+                    if input.ticket.is_some() =>
+                {
+                    return Err(error);
                 }
                 // Another container's exit may be observed but not yet committed, which could free capacity.
                 Err(Error::Unplaceable(why)) if !was_refused => {

@@ -12,6 +12,7 @@ pub(crate) mod links;
 pub(crate) mod name_conflicts;
 pub(crate) mod name_generator;
 pub(crate) mod ports;
+mod queue;
 mod restarts;
 mod resumed_create;
 mod reverts;

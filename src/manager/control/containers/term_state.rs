@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{ContainerId, RequestId};
+use flotilla_planner::scheduler::Queue;
 use flotilla_state::Cluster;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -25,6 +26,8 @@ pub(crate) struct ContainerState {
     pub(crate) unanswered: Mutex<BTreeSet<RequestId>>,
     /// Superseded containers that clients have started to inspect their data.
     pub(crate) in_use: Mutex<BTreeSet<ContainerId>>,
+    /// The creates that wait for capacity.
+    pub(super) queue: Mutex<Queue>,
     /// Limits the concurrent refreshes of create specs.
     pub(super) spec_refreshes: Semaphore,
 }
@@ -38,6 +41,7 @@ impl ContainerState {
             first_starts: InProgress::default(),
             unanswered: Mutex::new(cluster.unbound_requests().collect()),
             in_use: Mutex::default(),
+            queue: Mutex::default(),
             spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),
         }
     }

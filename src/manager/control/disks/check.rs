@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_engine::{Host, Removal, StartOutcome};
-use flotilla_model::ClusterId;
 use flotilla_model::disk::DiskStatus;
 use flotilla_planner::disks::check;
 use flotilla_planner::overlay::{Program, SwitchImage};
@@ -12,7 +11,7 @@ use flotilla_state::monitoring::MonitoringStep;
 use http::StatusCode;
 
 use super::Disks;
-use crate::networks::overlay::{import_image, prune_images, prune_images_except};
+use crate::networks::overlay::{import_image, prune_images_except};
 use crate::{Error, Leadership};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -113,16 +112,4 @@ async fn run(host: &Host, name: &str) -> Result<Bytes, Error> {
 fn is_inconclusive(error: &flotilla_engine::Error) -> bool {
     use flotilla_engine::Error::{Down, Unreachable};
     matches!(error, Unreachable { .. } | Down { .. }) || error.is_not_found()
-}
-
-/// Removes the container and the image of disk checks from a node that has left the cluster.
-pub(crate) async fn remove_traces(host: &Host, cluster: ClusterId) {
-    let removal = async {
-        host.remove_container(&check::name(&cluster.to_string()), Removal::Force)
-            .await?;
-        prune_images(host).await
-    };
-    if let Err(error) = host.within(TIMEOUT, removal).await {
-        tracing::debug!(node = %host.info.name, %error, "failed to remove the image of disk checks");
-    }
 }

@@ -19,8 +19,6 @@ use parking_lot::Mutex;
 use crate::background::{Attempt, Concurrent, WorkAttempts};
 use crate::{Core, Error, Images, Leadership};
 
-pub(crate) use check::remove_traces;
-
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONCURRENT_CHECKS: usize = 8;
 /// The interval is at least this long for each node, so a large cluster makes five checks a second.

@@ -3,6 +3,7 @@
 //! **Invariant**: nothing that a container has written is removed here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::task_archive::STAT;
@@ -146,11 +147,7 @@ impl Files {
             Some(Storage::File) if self.is_written_on(&host, volume, &origin).await? => {
                 return Ok(());
             }
-            Some(Storage::Secret) => {
-                let helper = self.open_volume(&host, volume).await?;
-                helper.erase().await?;
-                helper.close().await;
-            }
+            Some(Storage::Secret) => self.erase_secret(&host, volume).await?,
             _ => {}
         }
         match host.within(TIMEOUT, host.remove_volume(&volume)).await {
@@ -159,6 +156,31 @@ impl Files {
             removed => removed?,
         }
         host.reread(ListKind::Volumes).await;
+        Ok(())
+    }
+
+    /// Removes one of Flotilla's volumes from a node that has left. Returns false if it stays, because a container has
+    /// written to it.
+    pub(crate) async fn remove_unless_written(
+        &self,
+        host: &Arc<Host>,
+        volume: &str,
+    ) -> Result<bool, Error> {
+        match Storage::of_volume(volume) {
+            Some(Storage::File) if self.has_written_content(host, volume).await? => {
+                return Ok(false);
+            }
+            Some(Storage::Secret) => self.erase_secret(host, volume).await?,
+            _ => {}
+        }
+        host.within(TIMEOUT, host.remove_volume(&volume)).await?;
+        Ok(true)
+    }
+
+    async fn erase_secret(&self, host: &Arc<Host>, volume: &str) -> Result<(), Error> {
+        let helper = self.open_volume(host, volume).await?;
+        helper.erase().await?;
+        helper.close().await;
         Ok(())
     }
 

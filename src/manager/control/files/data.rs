@@ -194,11 +194,7 @@ impl Files {
             {
                 return Ok(false);
             }
-            let helper = self.open_volume(host, volume).await?;
-            let seed = helper.seed().await?;
-            let is_written =
-                !helper.is_unused(seed).await? && helper.unwritten(seed).await?.is_none();
-            helper.close().await;
+            let is_written = self.has_written_content(host, volume).await?;
             let is_recorded = uploads::is_written(&self.core.cluster(), volume, host.info.id);
             if is_written && !is_recorded && Storage::of_volume(volume) == Some(Storage::File) {
                 self.set_written(host.info.id, volume, Some(origin.clone()))
@@ -206,6 +202,19 @@ impl Files {
             }
             Ok(is_written)
         })
+    }
+
+    /// Returns true if a container has written to a volume, which must exist.
+    pub(super) async fn has_written_content(
+        &self,
+        host: &Arc<Host>,
+        volume: &str,
+    ) -> Result<bool, Error> {
+        let helper = self.open_volume(host, volume).await?;
+        let seed = helper.seed().await?;
+        let is_written = !helper.is_unused(seed).await? && helper.unwritten(seed).await?.is_none();
+        helper.close().await;
+        Ok(is_written)
     }
 
     pub(super) async fn set_written(

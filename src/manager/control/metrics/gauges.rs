@@ -9,6 +9,7 @@ use api_compat::swarm::service_spec::Mode;
 use flotilla_engine::Used;
 use flotilla_model::admin_api::{ScaleDecision, VolumeStatus};
 use flotilla_model::{Node, NodeId, Service};
+use flotilla_planner::scheduler::Demand;
 use flotilla_planner::view::{View, services};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -41,6 +42,20 @@ const OPEN: Name = (
 const REQUESTS: Name = (
     "service_requests",
     "HTTP requests and other TCP connections",
+);
+
+const WAITING: Name = ("waiting_creates", "The creates that wait for capacity");
+const WAITING_CPU: Name = (
+    "waiting_cpu_cores",
+    "The CPUs that the waiting creates request",
+);
+const WAITING_MEMORY: Name = (
+    "waiting_memory_bytes",
+    "The memory that the waiting creates request",
+);
+const WAITING_TIME: Name = (
+    "waiting_longest_seconds",
+    "The longest time that one of the waiting creates has waited",
 );
 
 const COPY_AGE: Name = (
@@ -122,6 +137,14 @@ impl Gauges {
                 replicas,
             );
         }
+    }
+
+    /// Adds the creates that wait for capacity.
+    pub fn waiting(&mut self, demand: Demand) {
+        self.set(WAITING, &[], demand.creates as f64);
+        self.set(WAITING_CPU, &[], demand.resources.cpu_nanos as f64 / 1e9);
+        self.set(WAITING_MEMORY, &[], demand.resources.memory_bytes as f64);
+        self.set(WAITING_TIME, &[], demand.longest.as_secs_f64());
     }
 
     /// Adds a protected volume.

@@ -11,6 +11,7 @@ mod local_node;
 pub(crate) mod lost_containers;
 pub(crate) mod reachability;
 pub(crate) mod registration;
+mod removal;
 mod watchers;
 
 use std::collections::BTreeSet;

@@ -9,14 +9,13 @@ use std::time::Duration;
 use flotilla_engine::{Absence, Contact, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
 use flotilla_model::{Endpoint, Key, NO_NODES, NetworkId, NodeId, NodeName};
-use flotilla_planner::protection::copies;
 use flotilla_planner::reconcile::engine_facts;
 use flotilla_planner::requests::nodes::admission::{self, Member};
 use flotilla_planner::requests::nodes::bootstrap::contacts;
 use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, Command, Refusal, volume_holds};
+use flotilla_state::{Cluster, Command, Refusal};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
@@ -33,10 +32,6 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting manager waits for the first lists of its engines.
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a removal waits for the nodes to report on held volumes.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the node of a volume that is about to lose its standby.
-const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
@@ -141,75 +136,6 @@ impl Nodes {
         self.core
             .until_view(|_| vec![Key::Node(node)], is_ready)
             .await;
-    }
-
-    /// Removes a node from the cluster. Its engine keeps all its objects.
-    pub async fn remove_node(&self, node: NodeId, force: bool) -> Result<(), Error> {
-        // A `confirm-lost` just before this request may be about to end the holds on the node's volumes.
-        if volume_holds::check_node(&self.core.cluster(), node).is_err() {
-            let located = self
-                .core
-                .until_state(|it| volume_holds::check_node(it, node).is_ok());
-            let _ = tokio::time::timeout(HOLD_TIMEOUT, located).await;
-        }
-        self.check_no_last_copy(node).await?;
-        let _joining = self.membership_lock.lock().await;
-        let host = self.core.fleet.host(&node).filter(|host| host.is_up());
-        let agents = self.core.view(|view| {
-            view.inventory
-                .switches
-                .on(node)
-                .filter_map(|it| Some((it.id, it.agent?.kind)))
-                .collect()
-        });
-        let term = self.core.term();
-        let keeps_copies = self.core.view(|view| {
-            let statuses = term.agents.keeper_statuses(view);
-            match copies::last_on(view, &statuses, node).filter(|_| !force) {
-                Some(volume) => Err(Error::Conflict(format!(
-                    "node {} may have the only copy of volume {volume}: see `flotilla volume ls`, or use --force, which \
-                     leaves the copy on the node",
-                    view.node_name(node)
-                ))),
-                None => Ok(copies::must_outlast_node(view, &statuses, node)),
-            }
-        })?;
-        let was_checked = self.core.cluster().image_records(node).is_some();
-        self.core
-            .commit(Command::RemoveNode { node, force })
-            .await?;
-        if let Some(host) = host {
-            Box::pin(crate::agents::remove_all(
-                &host,
-                self.core.cluster_id(),
-                agents,
-                keeps_copies,
-            ))
-            .await;
-            if was_checked {
-                Box::pin(crate::disks::remove_traces(&host, self.core.cluster_id())).await;
-            }
-        }
-        self.core.fleet.remove(&node).await;
-        Ok(())
-    }
-
-    /// Fails if the removal of a node ends the standby of a volume whose node has just fallen silent. The state refuses
-    /// that only once the node is marked down.
-    async fn check_no_last_copy(&self, node: NodeId) -> Result<(), Error> {
-        for (primary, volume) in
-            flotilla_state::protection::primaries_for(&self.core.cluster(), node)
-        {
-            if let Some(host) = self.core.fleet.host(&primary)
-                && host
-                    .within(LAST_COPY_TIMEOUT, host.list_volumes())
-                    .await
-                    .is_err()
-            {
-                return Err(Error::Refused(Refusal::LastCopy { volume }));
-            }
-        }
-        Ok(())
     }
 
     /// Stops contacting a configured engine that has not joined. It stays excluded until an operator adds it.
@@ -414,6 +340,7 @@ impl Nodes {
         }
         // A retry would take the engine as soon as its managers are away for a moment.
         let is_final = matches!(contacted, Err(Obstacle::Managed(_) | Obstacle::Builder(_)));
+        let is_slow = matches!(contacted, Err(Obstacle::SilentAtStart(_)));
         let joined = match contacted {
             Ok(facts) => {
                 self.add_engine(&joining, member, facts, BTreeMap::new())
@@ -421,8 +348,14 @@ impl Nodes {
             }
             Err(obstacle) => Err(Error::Conflict(obstacle.to_string())),
         };
-        if let Err(error) = &joined {
-            self.cannot_join(&member.endpoint, error.to_string());
+        match &joined {
+            // A first login over ssh often takes longer than the manager's start waits.
+            Err(error) if is_slow => self
+                .core
+                .fleet
+                .set_join_error(&member.endpoint, Some(error.to_string())),
+            Err(error) => self.cannot_join(&member.endpoint, error.to_string()),
+            Ok(_) => {}
         }
         match joined.is_ok() || is_final {
             true => ControlFlow::Break(()),

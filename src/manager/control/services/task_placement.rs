@@ -254,7 +254,11 @@ impl Services {
             .view(|view| view.unmet_dependency_of(&waiting.service, &waiting.spec, task));
         if let Some(why) = unmet {
             let nodes = Arc::default();
-            return Some(Obstacle { why, nodes });
+            return Some(Obstacle {
+                why,
+                nodes,
+                is_dependency: true,
+            });
         }
         let request = RequestId::from_bytes([0; 16]);
         let error = self.assignment(&term, &cluster, &waiting, request).err()?;
@@ -263,7 +267,11 @@ impl Services {
             Error::Unplaceable(Unplaceable::NoNode(Refusal::NoNodeFits(nodes))) => nodes.into(),
             _ => Arc::default(),
         };
-        Some(Obstacle { why, nodes })
+        Some(Obstacle {
+            why,
+            nodes,
+            is_dependency: false,
+        })
     }
 
     /// Records that a task has ended because an engine refused to create or start its container.

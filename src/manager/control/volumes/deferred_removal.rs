@@ -14,6 +14,19 @@ use crate::engine_calls::{DISK_TIMEOUT, retry_unless_final};
 use crate::job_error::JobError;
 
 impl Volumes {
+    /// Sets a node's unmanaged volume aside. It keeps its data, under the name `NODE/NAME`.
+    pub async fn supersede(
+        &self,
+        node: flotilla_model::NodeId,
+        name: &str,
+    ) -> Result<(), crate::Error> {
+        let names = vec![name.to_owned()];
+        self.core
+            .commit(Command::SupersedeVolumes { node, names })
+            .await
+            .map(drop)
+    }
+
     /// Removes a volume whose removal was deferred.
     pub(crate) async fn remove_deferred_volume(
         &self,

@@ -167,6 +167,7 @@ fn obstacle() -> Obstacle {
     Obstacle {
         why: "no node fits".to_owned(),
         nodes: nodes.into(),
+        is_dependency: false,
     }
 }
 

@@ -73,6 +73,11 @@ impl Host {
         self.get(format!("/images/json?{}", filter("label", label)))
     }
 
+    /// Lists the networks with a label.
+    pub fn list_networks(&self, label: &str) -> Pending<'_, Bytes> {
+        self.get(format!("/networks?{}", filter("label", label)))
+    }
+
     /// Lists volumes.
     pub fn list_volumes(&self) -> Pending<'_, Bytes> {
         self.get("/volumes".to_owned())

@@ -15,7 +15,7 @@ use flotilla_planner::scheduler::{Scheduler, Survival};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
 use flotilla_state::monitoring::MonitoringStep;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::Alerter;
 
@@ -25,8 +25,6 @@ const PAUSE_FACTOR: u32 = 200;
 const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 /// The interval for the facts that are expensive to gather.
 const SLOW_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a task may wait for a node.
-const PENDING_TIME: SignedDuration = SignedDuration::from_mins(1);
 
 /// What a leader remembers between rounds.
 struct Memory {
@@ -138,7 +136,8 @@ impl Alerter {
         let now = clock::now();
         let is_overdue = |task: &Task| {
             task.is_waiting()
-                && now.duration_since(task.not_before.unwrap_or(task.created_at)) > PENDING_TIME
+                && now.duration_since(task.not_before.unwrap_or(task.created_at))
+                    > flotilla_planner::alerts::PENDING_TIME
         };
         let overdue = cluster.tasks().filter(|task| is_overdue(task));
         let overdue: BTreeMap<_, _> = overdue.map(|task| (task.service, task)).collect();

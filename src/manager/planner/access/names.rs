@@ -34,6 +34,7 @@ pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::UPDATE,
     labels::DEPLOY_KEYS,
     labels::LOCAL_EDITS,
+    labels::WAIT,
 ];
 
 /// Checks the name of a new object. An empty one is generated later.

@@ -43,6 +43,9 @@ const fn rule(name: &'static str, is_critical: bool, delay: u64, clears_after: u
     }
 }
 
+/// How long a task may wait for a node before that is a problem.
+pub const PENDING_TIME: jiff::SignedDuration = jiff::SignedDuration::from_mins(1);
+
 const NODE_LOST: Rule = rule("NodeLost", true, 5, 5);
 const MANAGER_ISOLATED: Rule = rule("ManagerIsolated", false, 10, 5);
 const QUORUM_AT_RISK: Rule = rule("QuorumAtRisk", true, 10, 5);

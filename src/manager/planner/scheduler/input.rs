@@ -53,6 +53,8 @@ pub struct CreateInput<'a> {
     pub request: RequestId,
     /// True if an earlier leader may have begun to create the container.
     pub is_repeated: bool,
+    /// Set if the create may wait for capacity.
+    pub ticket: Option<super::Ticket>,
 }
 
 impl<'a> CreateInput<'a> {
@@ -83,6 +85,7 @@ impl<'a> CreateInput<'a> {
             caller,
             request,
             is_repeated: false,
+            ticket: None,
         }
     }
 }

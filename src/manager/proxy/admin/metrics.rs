@@ -30,6 +30,7 @@ pub(crate) fn respond(proxy: &Proxy, query: Option<&str>) -> Outcome {
         }
     }
     if leads {
+        gauges.waiting(proxy.manager.containers.waiting_demand());
         let scaled = cluster
             .services()
             .filter_map(|one| proxy.manager.autoscaler.explain_scaling(one));

@@ -263,14 +263,17 @@ async fn perform(
         Operation::Remove(node) => {
             let found = find(proxy, &node);
             let removed = match joining(proxy, &node).filter(|_| found.is_err()) {
-                Some((endpoint, _)) => proxy.manager.nodes.retire_engine(&endpoint).await,
-                None => {
-                    let force = query.bool("force");
-                    proxy.manager.nodes.remove_node(found?, force).await
+                Some((endpoint, _)) => {
+                    let retired = proxy.manager.nodes.retire_engine(&endpoint).await;
+                    retired.map(|()| Default::default())
                 }
+                None => proxy.manager.remove_node(found?, query.bool("force")).await,
             };
-            removed.map_err(from_manager)?;
-            Ok(reply::status(StatusCode::NO_CONTENT))
+            let report = removed.map_err(from_manager)?;
+            match query.bool("report") {
+                true => reply::ok_json(&report),
+                false => Ok(reply::status(StatusCode::NO_CONTENT)),
+            }
         }
     }
 }

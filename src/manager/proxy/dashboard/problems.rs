@@ -6,7 +6,9 @@ use api_compat::protocol::error::ApiError;
 use flotilla_dashboard::waiting::Problem;
 use flotilla_model::admin_api::Loss;
 use flotilla_model::{Node, NodeId, Service};
+use flotilla_planner::alerts::PENDING_TIME;
 use flotilla_planner::scheduler::Obstacle;
+use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
 
 use super::live::{Cached, REFRESH};
@@ -85,7 +87,11 @@ pub(super) async fn of_nodes(proxy: &Proxy, predicate: impl Fn(&Node) -> bool) -
 }
 
 pub(super) fn of_service(proxy: &Proxy, service: &Service) -> Option<Problem> {
-    let obstacle = obstacle(proxy, service);
+    let cluster = proxy.manager.cluster();
+    let mut waiting = cluster.tasks_of(service.id).filter(|it| it.is_waiting());
+    let is_overdue = waiting.any(|it| clock::now().duration_since(it.created_at) > PENDING_TIME);
+    // Tasks wait briefly for their dependencies in every deploy.
+    let obstacle = obstacle(proxy, service).filter(|it| is_overdue || !it.is_dependency);
     proxy
         .manager
         .view(|view| Problem::of_service(view, service, obstacle.as_ref()))

@@ -69,6 +69,10 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::OtherPlatform { .. }
         | flotilla_control::Error::NetworkGone { .. } => ApiError::not_found(error.to_string()),
         flotilla_control::Error::Rejected(error) => error,
+        flotilla_control::Error::Queued => ApiError {
+            status: crate::docker::containers::waiting::QUEUED,
+            message: error.to_string(),
+        },
         flotilla_control::Error::NeedsClientFiles(_) => ApiError {
             status: StatusCode::PRECONDITION_REQUIRED,
             message: error.to_string(),

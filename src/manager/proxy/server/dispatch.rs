@@ -222,18 +222,27 @@ impl Proxy {
     /// Handles a request here or on the leader.
     pub(crate) async fn execute_in_cluster(self: &Arc<Self>, exchange: Exchange) -> Outcome {
         match Route::of(exchange.route.operation).coordination {
-            Coordination::Leader => {
-                let proxy = Arc::clone(self);
-                let handling = async move { leader::change(&proxy, exchange).await };
-                let broken = || Err(ApiError::internal("internal error: see the manager's log"));
-                run_to_completion(handling).await.unwrap_or_else(broken)
+            Coordination::Leader
+                if exchange.route.operation == Operation::ContainerCreate
+                    && !exchange.peer.is_manager() =>
+            {
+                Box::pin(containers::waiting::create(self, exchange)).await
             }
+            Coordination::Leader => self.change_to_completion(exchange).await,
             Coordination::Container if containers::copied_files::applies(self, &exchange) => {
                 Box::pin(leader::change(self, exchange)).await
             }
             Coordination::Container => leader::look_up_container(self, exchange).await,
             Coordination::State | Coordination::Local => leader::look_up(self, exchange).await,
         }
+    }
+
+    /// Executes a change on the leader. It continues if the client disconnects.
+    pub(crate) async fn change_to_completion(self: &Arc<Self>, exchange: Exchange) -> Outcome {
+        let proxy = Arc::clone(self);
+        let handling = async move { leader::change(&proxy, exchange).await };
+        let broken = || Err(ApiError::internal("internal error: see the manager's log"));
+        run_to_completion(handling).await.unwrap_or_else(broken)
     }
 
     /// Handles a request on this manager, within the client's rights.

@@ -49,8 +49,8 @@ pub use networks::{
     SwitchState,
 };
 pub use nodes::{
-    AddNode, Description, Engine, Generic, Kind, Node, Platform, Resources, SetEndpoint, Spec,
-    State, Status, Superseded, UpdateNode,
+    AddNode, Description, Engine, Generic, Kind, Node, NodeRemoval, Platform, Resources,
+    SetEndpoint, Spec, State, Status, Superseded, UpdateNode,
 };
 pub use owners::{Assignment, OWNERS, OwnerRequest, WithTeam};
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};

@@ -244,6 +244,23 @@ pub struct SetEndpoint {
     pub address: Option<String>,
 }
 
+/// What a removed node's engine still has: the response to `DELETE /flotilla/v1/nodes/{node}?report=1`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase", default)]
+#[non_exhaustive]
+pub struct NodeRemoval {
+    /// The containers that were created through the cluster. They are unmanaged now.
+    pub containers: Vec<String>,
+    /// The volumes that may have users' data.
+    pub volumes: Vec<String>,
+    /// Flotilla's own objects that the remaining containers need, each as its type and name: `network shop_default`.
+    pub in_use: Vec<String>,
+    /// Why the engine may still have other objects of Flotilla. The lists may then be incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -96,8 +96,11 @@ fn nodes(api: &mut Api) {
             "force",
             "Remove the node even if it has managed containers.",
         )
+        .query::<bool>("report", "Respond with what remains on the engine.")
+        .json::<NodeRemoval>(200, "Removed, with `report`.")
         .no_content(
-            "Removed. Its containers stay on the engine, and `--engine` does not add it again.",
+            "Removed. Its tasks and Flotilla's own objects are removed from the engine. Other containers and volumes \
+             stay, and `--engine` does not add it again.",
         )
         .error(409, "The node has managed containers.");
     api.operation(

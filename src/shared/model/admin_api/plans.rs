@@ -89,3 +89,11 @@ pub struct Stranded {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_job: bool,
 }
+
+impl Stranded {
+    /// Returns true if some node would take the container if that node had more free resources.
+    pub fn lacks_capacity(&self) -> bool {
+        let phrases = [" (need ", " slots taken", " low on disk "];
+        phrases.iter().any(|it| self.why.contains(it))
+    }
+}

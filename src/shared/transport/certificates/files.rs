@@ -63,10 +63,13 @@ impl TlsFiles {
     }
 
     fn stamp(&self) -> Stamp {
-        use std::os::unix::fs::MetadataExt as _;
         [&self.ca, &self.certificate, &self.key].map(|path| {
             let metadata = std::fs::metadata(path).ok()?;
-            Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
+            #[cfg(unix)]
+            let inode = std::os::unix::fs::MetadataExt::ino(&metadata);
+            #[cfg(windows)]
+            let inode = 0;
+            Some((metadata.modified().ok()?, metadata.len(), inode))
         })
     }
 }

@@ -7,9 +7,15 @@ use super::names::HostNames;
 impl HostNames {
     /// Reads the names of this machine.
     pub fn of_this_machine() -> Self {
-        let name = rustix::system::uname();
+        #[cfg(unix)]
+        let name = rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned();
+        #[cfg(windows)]
+        let name = std::env::var("COMPUTERNAME").unwrap_or_default();
         Self {
-            name: name.nodename().to_string_lossy().into_owned(),
+            name,
             hosts_file: std::fs::read_to_string("/etc/hosts").unwrap_or_default(),
             address: outward_address().map(IpAddr::V4),
         }

@@ -76,7 +76,7 @@ enum Login {
     Connecting,
     /// The master accepts connections on this control socket.
     Ready(Arc<Path>),
-    /// The host forces a command, so each connection must log in separately.
+    /// The host forces a command, or this is Windows, so each connection must log in separately.
     Unsupported,
     /// The login failed.
     Failed(Arc<io::Error>),
@@ -208,6 +208,10 @@ impl Login {
 
 /// Runs the master process until it is idle.
 async fn log_in(master: Arc<Master>) {
+    if cfg!(windows) {
+        master.login.send_replace(Login::Unsupported);
+        return;
+    }
     let admitted = master.throttle.admit_login().await;
     let started = admitted.and_then(|permit| {
         let directory = directory()?;
@@ -308,10 +312,11 @@ fn directory() -> io::Result<TempDir> {
         Some(text) if is_safe_socket_path(text) => usual,
         _ => PathBuf::from("/tmp"),
     };
-    use std::os::unix::fs::PermissionsExt as _;
-    tempfile::Builder::new()
+    let mut builder = tempfile::Builder::new();
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    builder
         .prefix("flotilla-")
-        .permissions(std::fs::Permissions::from_mode(0o700))
         .tempdir_in(&place)
         .map_err(|error| {
             io::Error::other(format!(

@@ -3,9 +3,10 @@
 //! **Invariant**: a dropped process is killed and reaped. The captured standard error is bounded.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::task::{Context, Poll, ready};
 
 use flotilla_model::SshTarget;
@@ -18,6 +19,14 @@ use crate::advice;
 const MAX_STDERR_BYTES: usize = 4 << 10;
 /// Exit code with which `ssh` reports its own failure, rather than that of the remote command.
 const SSH_FAILED: i32 = 255;
+
+/// Logins are shared by the whole process, so their configuration is too.
+static CONFIG_FILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes every `ssh` of this process read this file instead of the default ones. Only the first call has an effect.
+pub fn use_ssh_config(file: &Path) {
+    CONFIG_FILE.get_or_init(|| file.to_owned());
+}
 
 /// The purpose of an `ssh` process.
 pub(crate) enum Purpose<'a> {
@@ -90,13 +99,17 @@ fn command(target: &SshTarget, purpose: &Purpose<'_>) -> Command {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // Ctrl-C must reach only the manager, which lets connections finish.
-        .process_group(0)
         .kill_on_drop(true);
+    // Ctrl-C must reach only the manager, which lets connections finish.
+    #[cfg(unix)]
+    command.process_group(0);
     command
 }
 
 fn add_destination(command: &mut Command, target: &SshTarget) {
+    if let Some(file) = CONFIG_FILE.get() {
+        command.arg("-F").arg(file);
+    }
     if let Some(user) = &target.user {
         command.args(["-l", user]);
     }

@@ -1,5 +1,6 @@
-//! Decisions for adding and updating nodes.
+//! Decisions for adding, updating and removing nodes.
 
 pub mod admission;
 pub mod bootstrap;
+pub mod removal;
 pub mod update;

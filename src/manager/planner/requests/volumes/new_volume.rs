@@ -47,6 +47,16 @@ pub fn new_volume(
     }
 }
 
+/// Returns the other nodes with an unmanaged volume of this name. Those volumes are superseded once one node is chosen.
+pub fn passed_over(view: &View<'_>, spec: &VolumeSpec, chosen: NodeId) -> Vec<NodeId> {
+    let is_choice = view.cluster.volume(&spec.name).is_none() && spec.kind() == VolumeKind::OneNode;
+    let holders = find(view, &spec.name)
+        .nodes
+        .into_iter()
+        .map(|it| it.info.id);
+    holders.filter(|it| is_choice && *it != chosen).collect()
+}
+
 /// Rejects CSI cluster volumes.
 pub fn check_supported(wanted: &VolumeCreate) -> Result<(), ApiError> {
     if wanted.is_cluster_volume {
@@ -129,8 +139,11 @@ fn recorded(view: &View<'_>, spec: VolumeSpec) -> Result<NewVolume, ApiError> {
 fn spec_for_node(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<VolumeSpec, ApiError> {
     let name = &spec.name;
     let found = find(view, name).nodes;
-    // The request says which of the data of a held volume counts.
-    let is_choice = node.volumes.has(name) && volume_holds::check(view.cluster, name).is_err();
+    // The request says which of the data of a held volume counts, or which of several unmanaged volumes.
+    let is_unmanaged =
+        view.cluster.volume(name).is_none() && found.iter().any(|it| it.info.id == node.info.id);
+    let is_choice = is_unmanaged
+        || (node.volumes.has(name) && volume_holds::check(view.cluster, name).is_err());
     let elsewhere = found
         .iter()
         .find(|other| other.info.id != node.info.id && !is_choice);

@@ -14,6 +14,8 @@ pub struct Obstacle {
     pub why: String,
     /// The reason for each node. Empty if the cause is not specific to nodes.
     pub nodes: Arc<[Incompatible]>,
+    /// True if it waits for another service, or for its pre-deploy command.
+    pub is_dependency: bool,
 }
 
 impl Incompatible {

@@ -101,7 +101,7 @@ impl Group {
         let stranded = self.running().map(|member| Stranded {
             container: member.name.clone(),
             why: why.to_owned(),
-            is_job: member.is_job,
+            is_job: member.exits_by_itself(),
         });
         Held {
             stranded: stranded.collect(),
@@ -126,7 +126,7 @@ impl Group {
                 Some(why) => why.clone(),
                 None => format!("it stays with {}: {why}", tied.name),
             },
-            is_job: member.is_job,
+            is_job: member.exits_by_itself(),
         };
         Some(self.running().map(reasons).collect())
     }
@@ -149,7 +149,7 @@ impl Group {
             container: member.name.clone(),
             why: reason(member)
                 .unwrap_or_else(|| format!("it leaves together with {}: {why}", first.name)),
-            is_job: member.is_job,
+            is_job: member.exits_by_itself(),
         };
         Some(Held {
             stranded: self.running().map(reasons).collect(),

@@ -70,6 +70,11 @@ impl Workload {
             || (*affinity.subject() == Subject::Container && self.id.is_some_and(by_id))
     }
 
+    /// Returns true if a drain should wait for it. A task has no restart policy either, but its service keeps it running.
+    pub(super) fn exits_by_itself(&self) -> bool {
+        self.is_job && !self.is_task
+    }
+
     pub(super) fn left_behind(&self) -> Stranded {
         Stranded {
             container: self.name.clone(),
@@ -78,7 +83,7 @@ impl Workload {
                 .clone()
                 .or_else(|| self.follows.clone())
                 .unwrap_or_default(),
-            is_job: self.is_job,
+            is_job: self.exits_by_itself(),
         }
     }
 

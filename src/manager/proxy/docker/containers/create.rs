@@ -62,7 +62,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let sees_one_node =
         wanted.mounts_engine_socket() && !is_scoped && proxy.fleet.hosts().len() > 1;
     let body = Requested::record_first(&bytes, body.finish());
+    let ticket = super::waiting::ticket(proxy, exchange.headers(), wanted)?;
     let input = CreateInput {
+        ticket,
         name: (!name.is_empty()).then_some(name),
         body: &body,
         query,
@@ -76,7 +78,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         proxy.manager.projects.before_change(project, service).await;
     }
     let created = containers.create_with_binds(input, report.as_ref(), &mut warnings);
-    let created = created.await.map_err(from_manager)?;
+    let created = created.await;
+    if let (Err(flotilla_control::Error::Queued), Some(ticket)) = (&created, ticket) {
+        containers.until_retry(ticket).await;
+    }
+    let created = created.map_err(from_manager)?;
     if let Some((project, service)) = &member {
         proxy
             .manager

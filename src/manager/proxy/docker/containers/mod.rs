@@ -16,6 +16,7 @@ mod signals;
 mod status;
 mod unlink;
 mod wait;
+pub(crate) mod waiting;
 
 use std::sync::Arc;
 

@@ -215,7 +215,7 @@ async fn remove(proxy: &Proxy, exchange: Exchange, entry: Entry) -> Outcome {
             entry.id
         )));
     }
-    let removed = proxy.manager.nodes.remove_node(node.id, force).await;
+    let removed = proxy.manager.remove_node(node.id, force).await;
     removed.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }

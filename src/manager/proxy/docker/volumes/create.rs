@@ -10,7 +10,9 @@ use api_compat::volumes::labels as volume_labels;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId, Volume, VolumeSpec};
-use flotilla_planner::requests::volumes::new_volume::{NewVolume, check_supported, new_volume};
+use flotilla_planner::requests::volumes::new_volume::{
+    NewVolume, check_supported, new_volume, passed_over,
+};
 use flotilla_runtime::clock;
 use flotilla_state::{Refusal, deferred, protection, superseded};
 use http::StatusCode;
@@ -167,6 +169,13 @@ async fn create_on_node(
 ) -> Result<String, ApiError> {
     let name = spec.name.clone();
     let volumes = &proxy.manager.volumes;
+    // First, so that no failure leaves the outdated data under the name.
+    for other in proxy.manager.view(|view| passed_over(view, &spec, node)) {
+        volumes
+            .supersede(other, &name)
+            .await
+            .map_err(from_manager)?;
+    }
     let created = match proxy.fleet.host(&node) {
         Some(host) => volumes.add_volume_on(spec, &host, caller).await,
         None => Err(flotilla_control::Error::Refused(Refusal::NoSuchNode {
