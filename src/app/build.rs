@@ -5,7 +5,8 @@
 //! profile and features, for small programs. A debug build compiles all together, without optimisation.
 //!
 //! The target of the outer build is always embedded, so no extra toolchain is needed. Release builds add the other
-//! [`ARCHITECTURES`] whose Rust target is installed.
+//! [`ARCHITECTURES`] whose Rust target is installed. With `FLOTILLA_ALL_ARCHITECTURES`, all of them must be built, and
+//! with glibc even if the manager uses musl.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,6 +27,7 @@ const DEBUG_FLAGS: &[&str] = &[STATIC_LINKING];
 /// The programs abort on a panic and have no symbols for a backtrace, so they need no index of their unwind tables.
 const RELEASE_FLAGS: &[&str] = &[STATIC_LINKING, "-Clink-arg=-Wl,--no-eh-frame-hdr"];
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
+const ALL_ARCHITECTURES: &str = "FLOTILLA_ALL_ARCHITECTURES";
 
 fn main() {
     for path in [
@@ -40,7 +42,13 @@ fn main() {
     ] {
         rerun_if_changed(Path::new(path));
     }
-    let own = build(&variable("TARGET"), None).expect(
+    println!("cargo::rerun-if-env-changed={ALL_ARCHITECTURES}");
+    let needs_all = env::var_os(ALL_ARCHITECTURES).is_some();
+    let own = match needs_all {
+        true => cross_build(&variable("CARGO_CFG_TARGET_ARCH")),
+        false => build(&variable("TARGET"), None),
+    };
+    let own = own.expect(
         "the programs for nodes cannot be built: see above. If libraries are missing, install the static C library \
          (Debian: libc6-dev, Fedora: glibc-static)",
     );
@@ -48,6 +56,10 @@ fn main() {
     for architecture in ARCHITECTURES {
         let is_wanted = is_release() && variable("CARGO_CFG_TARGET_ARCH") != architecture;
         let programs = is_wanted.then(|| cross_build(architecture)).flatten();
+        assert!(
+            programs.is_some() || !(is_wanted && needs_all),
+            "the programs for {architecture} nodes cannot be built"
+        );
         write_all(&format!("-{architecture}"), programs.unwrap_or_default());
     }
 }
@@ -111,10 +123,11 @@ fn is_installed(target: &str) -> bool {
 
 /// Returns the programs, or `None` if cargo fails. `linker` is a variable for cargo and its value.
 fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
-    // `target/PROFILE/build/PACKAGE/out`: all profiles share one copy.
+    // `target/[TARGET/]PROFILE/build/PACKAGE/out`: all profiles and targets share one copy.
     let target_dir = Path::new(&variable("OUT_DIR"))
         .ancestors()
-        .nth(4)
+        .skip(4)
+        .find(|it| !it.ends_with(variable("TARGET")))
         .expect("a target directory")
         .join("switch");
     let mut programs = Vec::new();

@@ -1,11 +1,7 @@
 //! The subcommands of `flotilla`.
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use flotilla_cli::{
-    Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, History,
-    ImportSwarm, Manager, Network, Node, Owner, Plan, Rebalance, Rollback, RotateKeys, Settings,
-    Stack, StoredFiles, Team, User, Volume,
-};
+use flotilla_cli::{ClientCommand, with_grouped_help};
 use flotilla_model::admin_api::Build;
 
 use crate::completions::Completions;
@@ -30,7 +26,7 @@ impl Cli {
     /// Parses the program's arguments, or exits. `--version` prints `build`.
     pub(crate) fn parse_for(build: &Build) -> Self {
         let version: &'static str = build.to_string().leak();
-        let matches = Self::command().version(version).get_matches();
+        let matches = with_grouped_help(Self::command().version(version)).get_matches();
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 }
@@ -44,61 +40,8 @@ pub(crate) enum Command {
     /// (--node-timeout: FLOTILLA_NODE_TIMEOUT; lists are comma-separated) and a key in the --config file (node-timeout
     /// = "3s"). Flags override variables, which override the file.
     Serve(Box<Serve>),
-    /// Serve the cluster on a local socket and Docker context, with failover between managers
-    Connect(Connect),
-    /// Open the dashboard in a browser, or create a sign-in link
-    Dashboard(Dashboard),
-    /// List the revisions of a Compose project or a stack
-    History(History),
-    /// Restore an earlier revision of a Compose project or a stack
-    Rollback(Rollback),
-    /// Deploy a stack as a whole
-    Stack(Stack),
-    /// List the active alerts
-    Alerts(Alerts),
-    /// Remove unused images from nodes whose disks are filling up
-    Gc(Gc),
-    /// Manage nodes
-    Node(Node),
-    /// Back up, replicate and move volumes
-    Volume(Volume),
-    /// List, download, update and remove the data of bind mounts
-    Files(StoredFiles),
-    /// Diagnose overlay networks
-    Network(Network),
-    /// Rotate secrets
-    Secret(Files),
-    /// Rotate configs
-    Config(Files),
-    /// Import a swarm's services, networks, configs and secrets without starting any tasks
-    ImportSwarm(ImportSwarm),
-    /// List, add and remove managers
-    Manager(Manager),
-    /// Show or change cluster settings
-    Settings(Settings),
-    /// Issue, list or revoke certificates for remote clients
-    ClientCert(ClientCert),
-    /// Manage teams, their quotas and their grants
-    Team(Team),
-    /// Give objects to a team, or take them back
-    Owner(Owner),
-    /// Give roles to the Unix accounts that connect over ssh
-    User(User),
-    /// Show who changed what, and what was refused
-    Audit(Audit),
-    /// Replace the cluster's keys, so that removed managers and old backups no longer open it
-    RotateKeys(RotateKeys),
-    /// Show why a container runs on its node, or why no node can run it
-    Explain(Explain),
-    /// Simulate placing containers or losing a node
-    ///
-    /// Nothing is created or reserved. For a lost node, the plan includes all running and newly created containers,
-    /// even those that would not be rescheduled automatically.
-    Plan(Plan),
-    /// Rebalance containers according to the placement strategy, with few moves
-    Rebalance(Rebalance),
-    /// Back up the cluster state. The backup grants root access to every node
-    Backup(Backup),
+    #[command(flatten)]
+    Client(Box<ClientCommand>),
     /// Create a manager's data directory from a backup
     Restore(Restore),
     /// Make a surviving manager the only manager after a permanent loss of quorum
@@ -113,7 +56,10 @@ pub(crate) enum Command {
 
 const EXAMPLES: &str = "\
 Examples:
-  Pool two hosts, and list the containers of both:
+  Create a cluster from three Docker hosts:
+    flotilla init ssh://root@host1 ssh://root@host2 ssh://root@host3
+
+  Pool two hosts from this machine, and list the containers of both:
     flotilla serve --engine tcp://10.0.0.1:2375 --engine tcp://10.0.0.2:2375
     DOCKER_HOST=unix:///run/flotilla.sock docker ps
 
@@ -131,6 +77,16 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn help_lists_each_command_once() {
+        let help = with_grouped_help(Cli::command()).render_help().to_string();
+        let (list, _) = help.split_once("Options:").expect("the help has options");
+        for command in Cli::command().get_subcommands() {
+            let name = command.get_name();
+            assert_eq!(list.matches(&format!("\n  {name} ")).count(), 1, "{name}");
+        }
     }
 
     #[test]

@@ -18,7 +18,8 @@ mod systemd;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use flotilla_model::admin_api::{Build, CONFIGS, SECRETS};
+use flotilla_cli::OwnProgram;
+use flotilla_model::admin_api::Build;
 use flotilla_model::files::READER_COMMAND;
 use tracing_subscriber::EnvFilter;
 
@@ -53,34 +54,10 @@ pub fn main(commit: &str) -> ExitCode {
 fn run(command: Command, build: Build) -> anyhow::Result<()> {
     match command {
         Command::Serve(flags) => serve(flags.resolve()?, build),
-        Command::Connect(args) => args.run(&mut io::stdout()),
-        Command::Dashboard(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::History(args) => args.run(&mut io::stdout()).map_err(Into::into),
-        Command::Rollback(args) => args.run(&mut io::stdout()).map_err(Into::into),
-        Command::Stack(args) => args.run(&mut io::stdout()).map_err(Into::into),
-        Command::Alerts(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Gc(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Node(node) => node.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Manager(manager) => manager.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Settings(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Volume(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Files(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Network(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Secret(args) => args.run(SECRETS, &mut io::stdout()).map_err(Into::into),
-        Command::Config(args) => args.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
-        Command::ImportSwarm(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::ClientCert(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Team(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Owner(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::User(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::RotateKeys(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Audit(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Explain(explain) => explain.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Plan(plan) => plan.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Rebalance(rebalance) => {
-            rebalance.run(&mut io::stdout().lock()).map_err(Into::into)
-        }
-        Command::Backup(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Client(command) => command.run(&OwnProgram {
+            version: build.version,
+            unit: Some(include_str!("packaging/flotilla.service")),
+        }),
         Command::Restore(args) => args.run(&mut io::stdout().lock()),
         Command::Recover(args) => args.run(&mut io::stdout().lock()),
         Command::Doctor(args) => args.run(&mut io::stdout().lock()),
@@ -91,6 +68,7 @@ fn run(command: Command, build: Build) -> anyhow::Result<()> {
 
 fn serve(config: Config, build: Build) -> anyhow::Result<()> {
     log_to_stderr(&config.log)?;
+    config.apply_ssh_config();
     for warning in &config.warnings {
         tracing::warn!(%warning, "a setting is ignored");
     }

@@ -21,7 +21,7 @@ use crate::{Base, Environment, default_socket};
 /// The options that select a running manager.
 #[derive(Debug, Args)]
 pub struct Target {
-    /// The manager's address: unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST/PATH [env: FLOTILLA_HOST, else
+    /// The manager's address: unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST[/PATH] [env: FLOTILLA_HOST, else
     /// DOCKER_HOST] [default: the default address of `flotilla serve`]
     #[arg(short = 'H', long, global = true, value_name = "ADDRESS")]
     host: Option<String>,
@@ -35,6 +35,16 @@ pub struct Target {
         conflicts_with = "host"
     )]
     context: Option<String>,
+}
+
+impl Target {
+    /// Returns the options that select a context, or that leave the choice to the environment.
+    pub(crate) const fn of_context(context: Option<String>) -> Self {
+        Self {
+            host: None,
+            context,
+        }
+    }
 }
 
 /// The error when the manager's address cannot be determined.

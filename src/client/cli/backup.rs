@@ -10,6 +10,7 @@ use flotilla_model::admin_api::BACKUP;
 use tempfile::{NamedTempFile, PersistError};
 
 use crate::address::Target;
+use crate::client::Client;
 use crate::command::{Error, with_client};
 use crate::progress::count_bytes;
 
@@ -55,37 +56,44 @@ impl Backup {
                 Ok(out.flush()?)
             });
         }
-        if file.exists() {
+        with_client(&self.target, async |client| save(client, file).await)
+    }
+}
+
+/// Writes a backup to a new file, and verifies it.
+pub(crate) async fn save(client: &Client, file: &Path) -> Result<(), Error> {
+    if file.exists() {
+        return Err(already_exists(file).into());
+    }
+    let dir = match file.parent() {
+        Some(dir) if dir != Path::new("") => dir,
+        _ => Path::new("."),
+    };
+    let with_path = |error: io::Error| {
+        let text = format!("cannot write {}: {error}", file.display());
+        io::Error::new(error.kind(), text)
+    };
+    // The temporary file is readable only by its owner, and is deleted on failure.
+    let mut temporary = NamedTempFile::new_in(dir).map_err(with_path)?;
+    let mut counted = count_bytes("Backing up", temporary.as_file_mut());
+    client.download(BACKUP, &mut counted).await?;
+    drop(counted);
+    temporary.as_file().sync_all().map_err(with_path)?;
+    let written = Reader::new(temporary.reopen().map_err(with_path)?);
+    let checked = written.and_then(Reader::check);
+    checked.map_err(|error| with_path(io::Error::other(error.to_string())))?;
+    match temporary.persist_noclobber(file) {
+        Ok(_) => {}
+        Err(PersistError { error, .. }) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(already_exists(file).into());
         }
-        let dir = match file.parent() {
-            Some(dir) if dir != Path::new("") => dir,
-            _ => Path::new("."),
-        };
-        let with_path = |error: io::Error| {
-            let text = format!("cannot write {}: {error}", file.display());
-            io::Error::new(error.kind(), text)
-        };
-        // The temporary file is readable only by its owner, and is deleted on failure.
-        let mut temporary = NamedTempFile::new_in(dir).map_err(with_path)?;
-        with_client(&self.target, async |client| {
-            let out = &mut count_bytes("Backing up", temporary.as_file_mut());
-            client.download(BACKUP, out).await
-        })?;
-        temporary.as_file().sync_all().map_err(with_path)?;
-        let written = Reader::new(temporary.reopen().map_err(with_path)?);
-        let checked = written.and_then(Reader::check);
-        checked.map_err(|error| with_path(io::Error::other(error.to_string())))?;
-        match temporary.persist_noclobber(file) {
-            Ok(_) => {}
-            Err(PersistError { error, .. }) if error.kind() == io::ErrorKind::AlreadyExists => {
-                return Err(already_exists(file).into());
-            }
-            Err(PersistError { error, .. }) => return Err(with_path(error).into()),
-        }
-        File::open(dir).and_then(|dir| dir.sync_all())?;
-        Ok(())
+        Err(PersistError { error, .. }) => return Err(with_path(error).into()),
     }
+    // Windows cannot open a directory as a file.
+    if cfg!(unix) {
+        File::open(dir).and_then(|dir| dir.sync_all())?;
+    }
+    Ok(())
 }
 
 fn already_exists(file: &Path) -> io::Error {

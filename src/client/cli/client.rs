@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::Endpoint;
+use flotilla_model::admin_api::MANAGERS;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_runtime::wait::either;
-use flotilla_transport::{Body, Connection, Dial, DialFactory as _, Transports, full, io_cause};
+use flotilla_transport::{
+    Body, Connection, Dial, DialFactory as _, Transports, connect_local, full, io_cause,
+};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
@@ -21,11 +24,12 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 use crate::address::{self, Address};
 use crate::command::Error as CommandError;
 use crate::connect::Managers;
+use crate::environment::ROOT_SOCKET;
 
 /// A running manager accepts connections immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,6 +90,31 @@ impl Client {
             dialler: Arc::default(),
             timeout: RESPONSE_TIMEOUT,
         }
+    }
+
+    /// Creates a client for a manager. An ssh address without a path leads to the host's Docker socket, so unless a
+    /// manager listens there, the manager's default socket is used.
+    pub(super) async fn of_manager(mut address: Address) -> Self {
+        let given = Self::new(address.clone());
+        let Endpoint::Ssh {
+            socket: socket @ None,
+            ..
+        } = &mut address.endpoint
+        else {
+            return given;
+        };
+        if let Ok(_) | Err(Error::Refused(_)) =
+            given.send(Method::GET, MANAGERS, Bytes::new()).await
+        {
+            return given;
+        }
+        *socket = Some(ROOT_SOCKET.to_owned());
+        Self::new(address)
+    }
+
+    /// Returns the manager's address.
+    pub(super) const fn address(&self) -> &Address {
+        &self.address
     }
 
     /// Opens connections that stream bodies and fail over to other managers.
@@ -262,10 +291,7 @@ impl Client {
     /// Opens a byte stream.
     pub(super) async fn connect(&self) -> io::Result<Connection> {
         match &self.address.endpoint {
-            Endpoint::Unix(path) => {
-                let stream = with_timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
-                Ok(Box::new(stream?))
-            }
+            Endpoint::Unix(path) => with_timeout(CONNECT_TIMEOUT, connect_local(path)).await,
             Endpoint::Tcp {
                 host,
                 port,

@@ -2,7 +2,6 @@
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -144,9 +143,11 @@ impl Create {
             request["Role"] = role.name().into();
         }
         let signed: SignedCertificate = client.post(CERTIFICATES, &request).await?;
-        DirBuilder::new()
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder
             .recursive(true)
-            .mode(0o700)
             .create(&dir)
             .map_err(|error| cannot_write(&dir, &error))?;
         write(&files.ca, &signed.authority)?;
@@ -187,13 +188,16 @@ impl Revoke {
     }
 }
 
-/// Writes a file that only its owner can read, since it may be a private key.
+/// Writes a file that only its owner can read, since it may be a private key. On Windows, it inherits the
+/// permissions of its directory.
 fn write(path: &Path, content: &str) -> io::Result<()> {
-    let written = OpenOptions::new()
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let written = options
         .create(true)
         .truncate(true)
         .write(true)
-        .mode(0o600)
         .open(path)
         .and_then(|mut file| file.write_all(content.as_bytes()));
     written.map_err(|error| cannot_write(path, &error))

@@ -11,6 +11,7 @@ use crate::Environment;
 use crate::address::Target;
 use crate::client::{self, Client};
 use crate::docker_contexts::find;
+use crate::status::count;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +42,9 @@ pub enum Error {
     /// Networks have problems, which were printed.
     #[error("problems found in {0}")]
     Networks(String),
+    /// The cluster has this many problems, which were printed.
+    #[error("the cluster has {}", count(*.0, "problem"))]
+    Unhealthy(usize),
     /// Rebalancing is currently blocked.
     #[error("rebalancing is blocked: {0}")]
     RebalanceBlocked(String),
@@ -96,15 +100,18 @@ pub(super) fn with_client(
 ) -> Result<(), Error> {
     let environment = Environment::of_this_process();
     let address = find(target, &environment).map_err(client::Error::from)?;
-    let client = Client::new(address);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    match runtime.block_on(work(&client)) {
+    match runtime()?.block_on(async { work(&Client::of_manager(address).await).await }) {
         // The reader of the output has closed it, as `parts` does.
         Err(Error::System(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }
+}
+
+/// Creates the runtime of a command.
+pub(super) fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
 }
 
 /// Deletes objects of a collection, and prints their names. A failure does not keep the others from being deleted.

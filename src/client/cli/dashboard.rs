@@ -8,7 +8,6 @@ use std::process::Stdio;
 use clap::Args;
 use flotilla_model::admin_api::{DASHBOARD, LINKS, Link, LinkRequest, Role};
 use tempfile::NamedTempFile;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
 use crate::client::Client;
@@ -74,8 +73,7 @@ impl Dashboard {
 
     async fn serve(&self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         client.download(DASHBOARD, &mut io::sink()).await?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
+        let stopped = crate::interrupts::until_stopped()?;
         let port = LocalProxy::bind(client.clone(), self.port.unwrap_or(0)).await?;
         let link = port.link()?;
         writeln!(
@@ -91,8 +89,7 @@ impl Dashboard {
         }
         tokio::select! {
             () = port.serve() => {}
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
+            () = stopped => {}
         }
         Ok(())
     }
@@ -109,13 +106,20 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
         r#"<!doctype html><meta http-equiv="refresh" content="0; url={link}"><a href="{link}">Open the dashboard</a>"#
     )?;
     let browser = std::env::var_os("BROWSER").filter(|name| !name.is_empty());
-    tokio::process::Command::new(browser.unwrap_or_else(|| "xdg-open".into()))
+    let default = match std::env::consts::OS {
+        "macos" => "open",
+        "windows" => "explorer",
+        _ => "xdg-open",
+    };
+    let mut command = tokio::process::Command::new(browser.unwrap_or_else(|| default.into()));
+    // Ctrl-C must not end the browser too.
+    #[cfg(unix)]
+    command.process_group(0);
+    command
         .arg(file.path())
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        // Ctrl-C must not end the browser too.
-        .process_group(0)
         .spawn()?;
     Ok(file)
 }

@@ -1,8 +1,8 @@
-//! Resolves the manager's address, falling back to Docker contexts.
+//! Reads and writes Docker contexts, and resolves the manager's address with them.
 //!
-//! **Invariant**: Docker's files are never written here, and are read only if no explicit address is set.
+//! **Invariant**: Docker's files are read only if no explicit address is set.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use flotilla_model::Endpoint;
@@ -75,8 +75,24 @@ fn of_context(name: String, environment: &Environment) -> Result<Address, Error>
     Ok(address)
 }
 
+/// Returns the file that describes a context. `config` is Docker's configuration directory.
+pub(super) fn context_file(config: &Path, name: &str) -> PathBuf {
+    let directory = config.join("contexts").join("meta");
+    directory.join(directory_name(name)).join("meta.json")
+}
+
+/// Creates or replaces the file of a context atomically.
+pub(super) fn write_context(file: &Path, context: &serde_json::Value) -> io::Result<()> {
+    let directory = file.parent().unwrap_or(file);
+    std::fs::create_dir_all(directory)?;
+    let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
+    temporary.write_all(context.to_string().as_bytes())?;
+    temporary.persist(file)?;
+    Ok(())
+}
+
 /// Docker names a context's directories by the digest of its name.
-pub(super) fn directory_name(name: &str) -> String {
+fn directory_name(name: &str) -> String {
     hex::encode(digest(&SHA256, name.as_bytes()))
 }
 

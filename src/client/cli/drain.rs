@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flotilla_model::Availability;
-use flotilla_model::admin_api::{self, Loss, PLAN, Plan, PlanRequest};
-use tokio::signal::unix::{SignalKind, signal};
+use flotilla_model::admin_api::{self, Loss, PLAN, Plan, PlanRequest, State};
 
 use crate::client::Client;
 use crate::command::Error;
@@ -61,7 +60,7 @@ impl Drain {
             writeln!(out, "{}", self.node)?;
             return Ok(());
         }
-        let mut interrupts = signal(SignalKind::interrupt())?;
+        let mut interrupts = crate::interrupts::catch()?;
         let jobs = match self.force {
             true => Jobs::Stop,
             false => Jobs::Await,
@@ -87,13 +86,13 @@ impl Undrain {
 
 /// How to handle running containers without a restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Jobs {
+pub(super) enum Jobs {
     Await,
     Stop,
     Leave,
 }
 
-/// Drains a node before removal, unless no container can move. Returns the availability to restore if removal fails.
+/// Drains a node before removal, unless its containers would all stay. Returns the availability to restore if removal fails.
 pub(super) async fn before_removal(
     client: &Client,
     node: &str,
@@ -103,12 +102,14 @@ pub(super) async fn before_removal(
         .await?
         .loss
         .unwrap_or_default();
-    if loss.movable.is_empty() {
+    let known: admin_api::Node = client.get(&path(node)).await?;
+    // The plan leaves out the tasks of global services, which a drain stops.
+    let may_have_tasks = loss.stranded.is_empty() && known.status.state == State::Ready;
+    if loss.movable.is_empty() && !(may_have_tasks && known.running > 0) {
         return Ok(None);
     }
-    let known: admin_api::Node = client.get(&path(node)).await?;
     let before = known.spec.availability;
-    let mut interrupts = signal(SignalKind::interrupt())?;
+    let mut interrupts = crate::interrupts::catch()?;
     drain(client, node, false).await?;
     tokio::select! {
         // The manager lists the remaining containers when it rejects the removal.
@@ -120,7 +121,11 @@ pub(super) async fn before_removal(
     }
 }
 
-async fn plan_drain(client: &Client, node: &str, with_volumes: bool) -> Result<Plan, Error> {
+pub(super) async fn plan_drain(
+    client: &Client,
+    node: &str,
+    with_volumes: bool,
+) -> Result<Plan, Error> {
     let request = PlanRequest {
         lose: Some(node.to_owned()),
         drain: true,
@@ -131,7 +136,7 @@ async fn plan_drain(client: &Client, node: &str, with_volumes: bool) -> Result<P
 }
 
 /// Waits until no container on the node can still move or exit. Fails if any remain.
-async fn wait_until_drained(
+pub(super) async fn wait_until_drained(
     client: &Client,
     node: &str,
     with_volumes: bool,

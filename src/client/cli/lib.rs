@@ -1,6 +1,6 @@
 //! The administrative commands of `flotilla`, one file per command.
 //!
-//! All of them are clients of a running manager. The commands that need a manager's own code are in `flotilla-app`: `serve`,
+//! They are clients of a running manager, or reach hosts over ssh. The commands that need a manager's own code are in `flotilla-app`: `serve`,
 //! `restore`, `recover` and `doctor`.
 
 mod address;
@@ -11,6 +11,7 @@ mod client;
 mod client_cert;
 mod client_cert_text;
 mod command;
+mod commands;
 mod connect;
 mod dashboard;
 mod dashboard_proxy;
@@ -21,13 +22,17 @@ mod environment;
 mod explain;
 mod files;
 mod gc;
+mod health;
 mod history;
+mod hosts;
 mod import_swarm;
+mod interrupts;
 mod keywords;
 mod manager;
 mod network;
 mod network_text;
 mod node;
+mod node_removal;
 mod node_table;
 mod owner;
 mod paths;
@@ -36,45 +41,26 @@ mod plan_text;
 mod progress;
 mod rebalance;
 mod rebalance_text;
+mod roll;
 mod rollback;
 mod rollout;
 mod rotate;
 mod rotate_keys;
 mod settings;
+mod settle;
 mod stack;
+mod status;
 mod superseded;
 mod team;
 mod user;
 mod volume;
 
-pub use crate::command::Error;
-pub use address::{Address, Error as AddressError, Origin, Target};
-pub use alerts::Alerts;
-pub use audit::Audit;
-pub use backup::Backup;
-pub use client::Error as ClientError;
-pub use client_cert::ClientCert;
-pub use connect::Connect;
-pub use dashboard::Dashboard;
-pub use explain::Explain;
-pub use files::{StoredFiles, read_for_local_client};
-pub use gc::Gc;
-pub use history::History;
-pub use import_swarm::ImportSwarm;
-pub use manager::Manager;
-pub use network::Network;
-pub use node::Node;
-pub use owner::Owner;
-pub use plan::Plan;
-pub use rebalance::Rebalance;
-pub use rollback::Rollback;
-pub use rotate::Files;
-pub use rotate_keys::RotateKeys;
-pub use settings::Settings;
-pub use stack::Stack;
-pub use team::Team;
-pub use user::User;
-pub use volume::Volume;
-
+pub use address::Target;
+pub use commands::{ClientCommand, with_grouped_help};
 pub use environment::{Environment, default_socket, directory};
+#[cfg(target_os = "linux")]
+pub use files::read_for_local_client;
+pub use hosts::OwnProgram;
 pub use paths::{Base, PathError};
+
+use command::Error;

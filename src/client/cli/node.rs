@@ -16,7 +16,9 @@ use crate::client::Client;
 use crate::command::{Error, with_client};
 use crate::drain::{Drain, Undrain, before_removal};
 use crate::keywords::one_of;
+use crate::node_removal;
 use crate::node_table::{Filter, matches_filters, table};
+use crate::roll::Roll;
 use crate::superseded::about;
 
 /// The arguments of `flotilla node`.
@@ -46,8 +48,8 @@ enum Command {
     Add(Add),
     /// Remove nodes from the cluster
     ///
-    /// Each node is drained first. Containers that cannot move are left on its engine. If the removal is rejected or
-    /// cancelled with Ctrl-C, the node's availability is restored.
+    /// Each node is drained first. If the removal is rejected or cancelled with Ctrl-C, the node's availability is
+    /// restored. Tasks and Flotilla's own objects are removed from the engine, and the command lists what stays there.
     ///
     /// An engine configured with --engine does not rejoin on restart; use `flotilla node add`. Engines that have not
     /// joined yet can also be removed.
@@ -62,6 +64,12 @@ enum Command {
     Undrain(Undrain),
     /// Suspend rescheduling for a node during planned downtime
     Maintenance(Maintenance),
+    /// Run a command on each node's host in turn, for example to patch and reboot it
+    ///
+    /// Before each node, the managers and nodes must be healthy, and the other nodes must have capacity for its work. The
+    /// node is drained and gets a maintenance window. The command then runs on its host over ssh. The next node follows
+    /// once the host is back and the work is healthy. The first failure stops the roll.
+    Roll(Roll),
     /// Confirm that a node is powered off, so its containers are rescheduled immediately
     ///
     /// Containers labelled com.flotilla.exclusive=true must never run twice, so they leave an unreachable node only
@@ -113,7 +121,8 @@ struct Rm {
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 
-    /// Remove the node even if it has containers. They stay on the engine unmanaged, and their names are released
+    /// Remove the node without a drain, even if it has containers. Tasks are stopped. Other containers stay on the engine
+    /// unmanaged, and their names are released
     #[arg(short, long)]
     force: bool,
 }
@@ -192,8 +201,11 @@ Examples:
   Restart a machine without moving anything:
     flotilla node maintenance gamma --for 10m
 
+  Patch and reboot all hosts, one at a time:
+    flotilla node roll -- 'apt-get update && apt-get -y upgrade && reboot'
+
   Connect to a remote manager:
-    flotilla node ls --host ssh://me@manager/run/flotilla.sock
+    flotilla node ls --host ssh://me@manager
     flotilla node ls --context pool";
 
 impl Node {
@@ -206,6 +218,7 @@ impl Node {
             Command::Drain(drain) => drain.run(client, out).await,
             Command::Undrain(undrain) => undrain.run(client, out).await,
             Command::Maintenance(maintenance) => maintenance.run(client, out).await,
+            Command::Roll(roll) => Box::pin(roll.run(client, out)).await.map_err(Error::Failed),
             Command::ConfirmLost(lost) => lost.run(client, out).await,
             Command::Update(update) => update.run(client, out).await,
             Command::Inspect(inspect) => inspect.run(client, out).await,
@@ -261,7 +274,6 @@ impl Add {
 
 impl Rm {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
-        let force = if self.force { "?force=1" } else { "" };
         let mut failed = Vec::new();
         for node in &self.nodes {
             let before = match self.force {
@@ -272,8 +284,12 @@ impl Rm {
                     result => result.ok().flatten(),
                 },
             };
-            match client.delete(&format!("{}{force}", path(node))).await {
-                Ok(()) => writeln!(out, "{node}")?,
+            match node_removal::remove(client, node, self.force).await {
+                Ok(report) => {
+                    writeln!(out, "{node}")?;
+                    // To standard error, because scripts read only the names.
+                    write!(io::stderr(), "{}", node_removal::text(node, &report))?;
+                }
                 Err(error) => {
                     if let Some(before) = before {
                         set_availability(client, node, before).await?;
@@ -322,12 +338,7 @@ impl Update {
 
 impl Maintenance {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
-        let seconds = u32::try_from(self.time.as_secs()).unwrap_or(u32::MAX);
-        let request = UpdateNode {
-            maintenance_seconds: Some(seconds),
-            ..UpdateNode::default()
-        };
-        update(client, &self.node, &request).await?;
+        set_maintenance(client, &self.node, self.time).await?;
         writeln!(out, "{}", self.node)?;
         Ok(())
     }
@@ -343,7 +354,7 @@ impl ConfirmLost {
 }
 
 /// Changes the settings of a node.
-async fn update(client: &Client, node: &str, request: &UpdateNode) -> Result<(), Error> {
+pub(super) async fn update(client: &Client, node: &str, request: &UpdateNode) -> Result<(), Error> {
     let path = format!("{}/update", path(node));
     let _: admin_api::Node = client.post(&path, request).await?;
     Ok(())
@@ -357,6 +368,19 @@ pub(super) async fn set_availability(
 ) -> Result<(), Error> {
     let request = UpdateNode {
         availability: Some(availability),
+        ..UpdateNode::default()
+    };
+    update(client, node, &request).await
+}
+
+/// Starts a maintenance window, or ends it if `time` is zero.
+pub(super) async fn set_maintenance(
+    client: &Client,
+    node: &str,
+    time: Duration,
+) -> Result<(), Error> {
+    let request = UpdateNode {
+        maintenance_seconds: Some(u32::try_from(time.as_secs()).unwrap_or(u32::MAX)),
         ..UpdateNode::default()
     };
     update(client, node, &request).await

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use clap::Args;
 use flotilla_model::admin_api::{REBALANCE, Rebalance as RebalanceResponse, RebalanceRequest};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
 use crate::client::Client;
@@ -58,7 +57,7 @@ impl Rebalance {
                 write!(out, "{}", plan(&planned))?;
                 return Ok(());
             }
-            let mut interrupts = signal(SignalKind::interrupt())?;
+            let mut interrupts = crate::interrupts::catch()?;
             tokio::select! {
                 done = move_all(client, self.max_moves, out) => done,
                 _ = interrupts.recv() => {

@@ -12,7 +12,8 @@ if [ -d /run/systemd/system ]; then
 fi
 
 if [ "$1" = configure ] && [ -z "$2" ]; then
-    echo 'List your engines in /etc/flotilla.toml, then run:'
+    echo 'To create a cluster over ssh, run: flotilla init ssh://HOST...'
+    echo 'To set up a manager by hand instead, list your engines in /etc/flotilla.toml, then run:'
     echo '  flotilla doctor --config /etc/flotilla.toml'
     echo '  systemctl enable --now flotilla'
 fi

@@ -2,16 +2,14 @@
 //!
 //! **Invariant**: only a context that this command created, and that still has its socket, is accepted for updating.
 
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use flotilla_model::Endpoint;
 use serde_json::{Value, json};
-use tempfile::NamedTempFile;
 
 use super::Error;
 use super::roster::Endpoints;
-use crate::docker_contexts::{DEFAULT, directory_name, read_json};
+use crate::docker_contexts::{DEFAULT, context_file, read_json, write_context};
 
 /// The record of a run.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,18 +50,18 @@ impl Saved {
 /// A context in Docker's configuration directory. It need not exist.
 pub(super) struct Context<'a> {
     name: &'a str,
-    directory: PathBuf,
+    file: PathBuf,
 }
 
 impl<'a> Context<'a> {
     pub(super) fn new(config: &Path, name: &'a str) -> Self {
-        let directory = config.join("contexts/meta").join(directory_name(name));
-        Self { name, directory }
+        let file = context_file(config, name);
+        Self { name, file }
     }
 
     /// Returns the record of the last run, if any. Fails if the context is someone else's.
     pub(super) fn load(&self) -> Result<Option<Saved>, Error> {
-        let Some(context) = read_json::<Value>(&self.file())? else {
+        let Some(context) = read_json::<Value>(&self.file)? else {
             return Ok(None);
         };
         let host = context["Endpoints"]["docker"]["Host"].as_str();
@@ -80,24 +78,13 @@ impl<'a> Context<'a> {
             "Metadata": {"Description": "Needs a running `flotilla connect`", "Flotilla": saved.to_json()},
             "Endpoints": {"docker": {"Host": saved.socket.to_string(), "SkipTLSVerify": false}},
         });
-        let path = self.file();
-        let write = || -> io::Result<()> {
-            std::fs::create_dir_all(&self.directory)?;
-            let mut file = NamedTempFile::new_in(&self.directory)?;
-            file.write_all(context.to_string().as_bytes())?;
-            file.persist(&path)?;
-            Ok(())
-        };
-        write().map_err(|source| Error::Write { path, source })
-    }
-
-    fn file(&self) -> PathBuf {
-        self.directory.join("meta.json")
+        let path = self.file.clone();
+        write_context(&path, &context).map_err(|source| Error::Write { path, source })
     }
 }
 
 /// Accepts the names that `docker context create` accepts.
-pub(super) fn parse_name(name: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_name(name: &str) -> Result<String, &'static str> {
     let is_valid = name.len() > 1
         && name.starts_with(|it: char| it.is_ascii_alphanumeric())
         && name
@@ -128,12 +115,12 @@ mod tests {
         };
         context.save(&saved).unwrap();
         assert_eq!(context.load().unwrap(), Some(saved));
-        let own = std::fs::read_to_string(context.file()).unwrap();
+        let own = std::fs::read_to_string(&context.file).unwrap();
         for (from, to) in [
             ("Flotilla", "Other"),
             (r#""Host":"unix:///own"#, r#""Host":"unix:///other"#),
         ] {
-            std::fs::write(context.file(), own.replace(from, to)).unwrap();
+            std::fs::write(&context.file, own.replace(from, to)).unwrap();
             assert!(
                 matches!(context.load(), Err(Error::ForeignContext(_))),
                 "{to}"

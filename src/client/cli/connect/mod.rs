@@ -2,7 +2,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | `platform` | the socket and signals; no other module depends on the operating system |
+//! | `listener` | the local socket: `unix_socket.rs`, or `named_pipe.rs` on Windows |
 //! | `context` | the Docker context |
 //! | `server` | serves a client's connection |
 //! | `managers` | probes the managers, sends requests and fails over |
@@ -12,8 +12,10 @@
 //! | `splice` | joins hijacked connections |
 
 mod context;
+#[cfg_attr(unix, path = "unix_socket.rs")]
+#[cfg_attr(windows, path = "named_pipe.rs")]
+mod listener;
 mod managers;
-mod platform;
 mod roster;
 mod server;
 mod splice;
@@ -24,17 +26,27 @@ mod upstream;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use flotilla_model::Endpoint;
+use flotilla_transport::connect_local;
+use futures_util::future::join_all;
 
 use crate::address::{self, Address, Origin, Target, docker_config_dir};
-use crate::{Base, Environment, directory, docker_contexts};
+use crate::client::{Client, with_timeout};
+use crate::command::runtime;
+use crate::hosts::Record;
+use crate::{Base, Environment, directory, docker_contexts, interrupts};
+pub(crate) use context::parse_name;
 use context::{Context, Saved};
+pub(crate) use listener::{Listener, local_path};
 pub(crate) use managers::Managers;
-pub(crate) use platform::Listener;
 use roster::Endpoints;
 pub(crate) use server::error_response;
+
+/// Timeout for connecting to the socket of an earlier run.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The arguments of `flotilla connect`.
 #[derive(Debug, Args)]
@@ -48,7 +60,7 @@ pub struct Connect {
     #[arg(long, default_value = "flotilla", value_parser = context::parse_name)]
     name: String,
 
-    /// Local socket, as PATH or unix:///PATH [default: ~/.docker/flotilla/NAME.sock]
+    /// Local socket, as PATH or unix:///PATH, or on Windows as npipe:////./pipe/NAME [default: ~/.docker/flotilla/NAME.sock]
     #[arg(long, value_name = "SOCKET")]
     listen: Option<String>,
 
@@ -59,7 +71,7 @@ pub struct Connect {
 const EXAMPLES: &str = "\
 Examples:
   Connect until Ctrl-C, and use the cluster from another terminal:
-    flotilla connect ssh://alice@m1/run/flotilla.sock ssh://alice@m2/run/flotilla.sock
+    flotilla connect ssh://alice@m1 ssh://alice@m2
     docker context use flotilla
 
   Connect with a certificate from `flotilla client-cert`:
@@ -93,14 +105,11 @@ enum Error {
 impl Connect {
     /// Runs the command until it is interrupted, and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
         let environment = Environment::of_this_process();
-        runtime.block_on(async {
+        runtime()?.block_on(async {
             tokio::select! {
                 biased;
-                interrupted = platform::interrupted() => Ok(interrupted?),
+                () = interrupts::until_stopped()? => Ok(()),
                 result = Box::pin(self.serve(&environment, out)) => result,
             }
         })
@@ -114,11 +123,24 @@ impl Connect {
         let context = Context::new(&config, name);
         let saved = context.load()?;
         if let Some(saved) = &saved
-            && platform::is_listening(&saved.socket).await
+            && let Endpoint::Unix(earlier) = &saved.socket
+            && with_timeout(PROBE_TIMEOUT, connect_local(earlier))
+                .await
+                .is_ok()
         {
             return Err(Error::Running(name.clone()).into());
         }
-        let endpoints = without_own_socket(self.addresses(environment)?, &socket, saved.as_ref())?;
+        let clients = join_all(
+            self.addresses(environment)?
+                .into_iter()
+                .map(Client::of_manager),
+        );
+        let addresses = clients
+            .await
+            .iter()
+            .map(|it| it.address().clone())
+            .collect();
+        let endpoints = without_own_socket(addresses, &socket, saved.as_ref())?;
         let managers = Managers::connect(endpoints).await?;
         let listener = Listener::bind(&path)
             .await
@@ -139,8 +161,11 @@ impl Connect {
 
     fn socket_path(&self, config: &Path, environment: &Environment) -> Result<PathBuf, Error> {
         let Some(text) = &self.listen else {
-            return Ok(config.join("flotilla").join(format!("{}.sock", self.name)));
+            return Ok(local_path(&config.join("flotilla"), &self.name));
         };
+        if let Some(pipe) = text.strip_prefix("npipe://").filter(|_| cfg!(windows)) {
+            return Ok(pipe.into());
+        }
         let path = text.strip_prefix("unix://").unwrap_or(text);
         if path.contains("://") {
             return Err(Error::RemoteListen(text.clone()));
@@ -153,7 +178,11 @@ impl Connect {
 
     fn addresses(&self, environment: &Environment) -> Result<Vec<Address>, address::Error> {
         if self.managers.is_empty() {
-            return Ok(vec![docker_contexts::find(&self.target, environment)?]);
+            let found = docker_contexts::find(&self.target, environment)?;
+            return Ok(match Record::of(&found, environment)? {
+                Some(record) => record.manager_addresses(&found.origin),
+                None => vec![found],
+            });
         }
         let read = |text: &String| Ok(Address::read(Origin::Argument, text)?.with_tls(environment));
         self.managers.iter().map(read).collect()

@@ -18,8 +18,8 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt as _;
 
+use super::listener::Listener;
 use super::managers::Managers;
-use super::platform::Listener;
 use super::splice::splice;
 use super::upstream::PROBE_HEADER;
 

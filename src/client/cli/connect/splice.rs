@@ -14,10 +14,15 @@ pub(super) async fn splice(client: impl Stream, manager: impl Stream, lost: impl
         let _ = copy(from_client, to_manager).await;
         Ok(())
     };
-    either(lost, async {
-        tokio::try_join!(input, copy(from_manager, to_client))
-    })
-    .await;
+    let output = async {
+        copy(from_manager, to_client).await?;
+        // A named pipe has no half-close, so its client sees the end of the output only when it is closed.
+        match cfg!(windows) {
+            true => Err(io::Error::from(io::ErrorKind::BrokenPipe)),
+            false => Ok(()),
+        }
+    };
+    either(lost, async { tokio::try_join!(input, output) }).await;
 }
 
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {

@@ -7,10 +7,12 @@ use api_compat::protocol::route::{self, Lookup};
 use bytes::Bytes;
 use flotilla_model::files::{Challenge, HEADER, MAX_ROUNDS, Report, concerns_files};
 use flotilla_transport::{Body, CollectError, collect_limited, full};
+use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, Response, StatusCode};
 
 use super::Managers;
 use crate::files::challenge::respond;
+use crate::files::drives::portable_body;
 
 /// Larger than any create request that a manager accepts by default.
 const BODY_MAX_BYTES: usize = 64 << 20;
@@ -38,6 +40,13 @@ pub(crate) async fn send_with_files(
     managers: &Managers,
 ) -> Result<Response<Body>, ApiError> {
     let ((mut parts, body), mut report) = (request.into_parts(), Report::default());
+    let (body, binds) = (
+        portable_body(body),
+        &portable_body(Bytes::copy_from_slice(binds)),
+    );
+    if cfg!(windows) {
+        parts.headers.remove(CONTENT_LENGTH);
+    }
     for _ in 0..MAX_ROUNDS {
         let value = HeaderValue::try_from(report.to_header());
         parts.headers.insert(

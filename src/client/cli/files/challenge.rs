@@ -12,6 +12,7 @@ use flotilla_model::files::{
 };
 use tokio::task::spawn_blocking;
 
+use super::drives::native;
 use super::scan::{self, Scan};
 use super::{compose_file, deploy_section, edits, upload};
 use crate::connect::Managers;
@@ -118,7 +119,7 @@ fn describe(
     is_visible: &dyn Fn(&str) -> bool,
 ) -> Description {
     // The request was relayed from another machine, or comes from a container.
-    if project.is_some_and(|it| !Path::new(&it.directory).is_dir()) {
+    if project.is_some_and(|it| !native(&it.directory).is_dir()) {
         return Description::default();
     }
     let layout = project
@@ -130,10 +131,9 @@ fn describe(
         .iter()
         .filter(|path| own.clone().any(|source| paths::overlap(source, path)));
     let source = |path: &String| {
-        let is_inside = |it: &&Path| {
-            project.is_none_or(|project| !Path::new(&project.directory).starts_with(it))
-        };
-        let is_linked = Path::new(path)
+        let is_inside =
+            |it: &&Path| project.is_none_or(|project| !native(&project.directory).starts_with(it));
+        let is_linked = native(path)
             .ancestors()
             .take_while(is_inside)
             .any(Path::is_symlink);

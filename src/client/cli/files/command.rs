@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{FILES, StoredKind, StoredPath};
 use flotilla_model::files::paths;
 
+use super::drives::{native, portable};
 use crate::client::Client;
 use crate::command::with_client;
 use crate::node_table::aligned;
@@ -38,6 +39,10 @@ enum Command {
         /// Only print names
         #[arg(short, long)]
         quiet: bool,
+
+        /// Only list the data of this Compose project or stack
+        #[arg(short, long, value_name = "NAME", conflicts_with = "all")]
+        project: Option<String>,
     },
     /// Download data. For a consistent copy of a database, stop its container first
     Pull {
@@ -63,8 +68,12 @@ enum Command {
     #[command(visible_alias = "remove")]
     Rm {
         /// Bound paths, or names from `flotilla files ls`
-        #[arg(required = true)]
+        #[arg(required_unless_present = "project")]
         data: Vec<String>,
+
+        /// Remove the data of this Compose project or stack: all of it, or only the given paths
+        #[arg(short, long, value_name = "NAME")]
+        project: Option<String>,
     },
 }
 
@@ -76,7 +85,10 @@ Examples:
     flotilla files push ./jobs
 
   Start again from the local ./data:
-    docker compose down && flotilla files rm ./data && docker compose up -d";
+    docker compose down && flotilla files rm ./data && docker compose up -d
+
+  Remove all data of a project:
+    flotilla files rm --project shop";
 
 impl StoredFiles {
     /// Runs the command, and prints to `out`.
@@ -86,6 +98,19 @@ impl StoredFiles {
             stored.retain(|it| {
                 it.kind == StoredKind::Data || matches!(self.command, Command::Ls { all: true, .. })
             });
+            if let Command::Ls {
+                project: Some(name),
+                ..
+            }
+            | Command::Rm {
+                project: Some(name),
+                ..
+            } = &self.command
+            {
+                // Compose lowercases the names of projects.
+                let name = name.trim();
+                stored.retain(|it| !name.is_empty() && it.project.eq_ignore_ascii_case(name));
+            }
             match &self.command {
                 Command::Ls { quiet: true, .. } => stored
                     .iter()
@@ -115,17 +140,24 @@ impl StoredFiles {
                     .await
                     .map_err(Error::Failed)?;
                 }
-                Command::Rm { data } => {
-                    for found in data
-                        .iter()
-                        .map(|it| find(&stored, it))
-                        .collect::<io::Result<Vec<_>>>()?
-                    {
-                        client
-                            .with_long_timeout()
-                            .delete(&format!("{FILES}/{}", found.name))
-                            .await?;
-                        writeln!(out, "{}", found.name)?;
+                Command::Rm { data, project } => {
+                    let found = data.iter().map(|it| find(&stored, it));
+                    let found = match (project, data.is_empty()) {
+                        (Some(name), _) if stored.is_empty() => {
+                            return Err(no_data(&format!("project {name}")).into());
+                        }
+                        (_, true) => stored.iter().collect(),
+                        (_, false) => found.collect::<io::Result<Vec<_>>>()?,
+                    };
+                    let (client, mut failed) = (client.with_long_timeout(), Vec::new());
+                    for data in found {
+                        match client.delete(&format!("{FILES}/{}", data.name)).await {
+                            Ok(()) => writeln!(out, "{}", data.name)?,
+                            Err(error) => failed.push(error),
+                        }
+                    }
+                    if !failed.is_empty() {
+                        return Err(Error::Some(failed));
                     }
                 }
             }
@@ -148,7 +180,7 @@ fn local_path<'a>(
 fn find<'a>(stored: &'a [StoredPath], reference: &str) -> io::Result<&'a StoredPath> {
     // Compose sends paths below `$PWD`, which may lead through a link.
     let resolved = |path: &Path| {
-        let path = PathBuf::from(paths::clean(&path.to_string_lossy()));
+        let path = native(&paths::clean(&portable(&path.to_string_lossy())));
         path.ancestors()
             .find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
             .unwrap_or_else(|| path.clone())
@@ -160,13 +192,17 @@ fn find<'a>(stored: &'a [StoredPath], reference: &str) -> io::Result<&'a StoredP
         .collect();
     match found[..] {
         [one] => Ok(one),
-        [] => Err(io::Error::other(format!(
-            "no data is stored for {reference}: see `flotilla files ls`"
-        ))),
+        [] => Err(no_data(reference)),
         _ => Err(io::Error::other(format!(
             "several projects have data for {reference}: use a name from `flotilla files ls`"
         ))),
     }
+}
+
+fn no_data(owner: &str) -> io::Error {
+    io::Error::other(format!(
+        "no data is stored for {owner}: see `flotilla files ls`"
+    ))
 }
 
 /// Unpacks beside the destination, so that it appears whole or not at all.
@@ -199,8 +235,17 @@ async fn pull(client: &Client, data: &StoredPath, destination: &Path) -> Result<
         .await?;
     file.rewind()?;
     let mut archive = tar::Archive::new(BufReader::new(file));
-    archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
-    archive.unpack(scratch.path()).map_err(with_path)?;
+    archive.set_preserve_ownerships(crate::environment::is_root());
+    // On macOS and Windows, `README` would replace `readme` without a word.
+    archive.set_overwrite(false);
+    archive
+        .unpack(scratch.path())
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => io::Error::other(format!(
+                "{error}: this file system ignores letter case, so choose another destination"
+            )),
+            _ => with_path(error),
+        })?;
     Ok(fs::rename(scratch.path().join("content"), destination).map_err(with_path)?)
 }
 

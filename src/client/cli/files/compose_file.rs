@@ -10,6 +10,8 @@ use std::io::Read as _;
 use flotilla_model::files::{Layout, Project, paths};
 use yaml_rust2::{Yaml, YamlLoader};
 
+use super::drives::{native, portable};
+
 const FILE_MAX_BYTES: u64 = 4 << 20;
 
 /// Reads a project's Compose files and its `.env`.
@@ -26,11 +28,11 @@ pub(super) fn layout(project: &Project, is_visible: impl Fn(&str) -> bool) -> La
 /// Returns the text of a regular file.
 pub(super) fn read_text(path: &str, is_visible: &dyn Fn(&str) -> bool) -> Option<String> {
     // Opening a pipe would block.
-    std::fs::metadata(path)
+    std::fs::metadata(native(path))
         .ok()
         .filter(|it| it.is_file() && path.starts_with('/') && is_visible(path))?;
     let mut text = String::new();
-    std::fs::File::open(path)
+    std::fs::File::open(native(path))
         .ok()?
         .take(FILE_MAX_BYTES)
         .read_to_string(&mut text)
@@ -115,7 +117,7 @@ impl Reader<'_> {
     /// Adds the source of a bind, and returns it if it is writable.
     fn volume(&mut self, volume: &Yaml) -> Option<String> {
         if let Some(text) = volume.as_str() {
-            let text = self.interpolate(text)?;
+            let text = portable(&self.interpolate(text)?);
             let (source, rest) = text
                 .split_once(':')
                 .filter(|_| text.starts_with(['.', '/', '~']))?;
@@ -136,6 +138,7 @@ impl Reader<'_> {
             self.layout.is_complete = false;
             return None;
         }
+        let source = &portable(source).replace(std::path::MAIN_SEPARATOR, "/");
         let is_relative = !source.starts_with('/');
         let path = paths::clean(&paths::join(
             if is_relative { self.directory } else { "" },

@@ -6,6 +6,7 @@
 //! | `challenge` | responds to a manager's requests for files |
 //! | `compose_file` | finds the paths that a project binds |
 //! | `deploy_section` | reads a service's `deploy:` keys |
+//! | `drives` | translates the paths of Windows |
 //! | `edits` | compares a path with what was deployed, and pushes the difference |
 //! | `scan` | lists and hashes a path |
 //! | `upload` | sends it to the cluster |
@@ -15,10 +16,13 @@ pub(crate) mod challenge;
 mod command;
 mod compose_file;
 mod deploy_section;
+pub(crate) mod drives;
 mod edits;
+#[cfg(target_os = "linux")]
 mod local_reader;
 mod scan;
 pub(crate) mod upload;
 
-pub use command::StoredFiles;
+pub(crate) use command::StoredFiles;
+#[cfg(target_os = "linux")]
 pub use local_reader::read_for_local_client;

@@ -16,6 +16,8 @@ use flotilla_model::files::{
 };
 use flotilla_runtime::clock;
 
+use super::drives::{native, portable};
+
 pub(super) const BUFFER_BYTES: usize = 128 << 10;
 
 /// A tree whose files have not been read yet.
@@ -30,9 +32,12 @@ pub(super) struct Scan {
 
 /// Returns what is at a path.
 pub(super) fn kind(path: &str) -> SourceKind {
-    let kind = fs::metadata(path).and_then(|metadata| {
+    let local = native(path);
+    let kind = fs::metadata(&local).and_then(|metadata| {
         Ok(match metadata.file_type() {
-            it if it.is_dir() && fs::read_dir(path)?.next().is_none() => SourceKind::EmptyDirectory,
+            it if it.is_dir() && fs::read_dir(&local)?.next().is_none() => {
+                SourceKind::EmptyDirectory
+            }
             it if it.is_dir() => SourceKind::Directory,
             it if it.is_file() && metadata.len() == 0 => SourceKind::EmptyFile,
             it if it.is_file() => SourceKind::File,
@@ -40,14 +45,14 @@ pub(super) fn kind(path: &str) -> SourceKind {
         })
     });
     kind.unwrap_or_else(|error| match error.kind() {
-        io::ErrorKind::NotFound if Path::new(path).is_symlink() => {
+        io::ErrorKind::NotFound if local.is_symlink() => {
             SourceKind::Unusable(format!("cannot read {path}: it is a broken symbolic link"))
         }
         io::ErrorKind::NotFound => {
-            let existing = Path::new(path).ancestors().find(|it| it.is_dir());
-            SourceKind::Missing(existing.and_then(Path::to_str).unwrap_or("/").to_owned())
+            let existing = local.ancestors().find(|it| it.is_dir());
+            SourceKind::Missing(portable(existing.and_then(Path::to_str).unwrap_or("/")))
         }
-        io::ErrorKind::PermissionDenied if !Path::new(path).exists() => SourceKind::Inaccessible,
+        io::ErrorKind::PermissionDenied if !local.exists() => SourceKind::Inaccessible,
         _ => SourceKind::Unusable(format!("cannot read {path}: {error}")),
     })
 }
@@ -86,7 +91,7 @@ pub(super) fn open(root: &str, entry: &Entry) -> Result<File> {
         metadata(root, &entry.path).with_context(context)?.is_file(),
         "{path} changed while it was read"
     );
-    File::open(&path).with_context(context)
+    File::open(native(&path)).with_context(context)
 }
 
 impl Scan {
@@ -103,11 +108,12 @@ impl Scan {
             let content = match metadata.file_type() {
                 it if it.is_file() => Content::File(metadata.len(), Digest::from_bytes([0; _])),
                 it if it.is_symlink() => {
-                    Content::Symlink(text(fs::read_link(&full).with_context(context)?, &full)?)
+                    let target = text(fs::read_link(native(&full)).with_context(context)?, &full)?;
+                    Content::Symlink(target.replace(std::path::MAIN_SEPARATOR, "/"))
                 }
                 it if it.is_dir() => {
                     let start = pending.len();
-                    for child in fs::read_dir(&full).with_context(context)? {
+                    for child in fs::read_dir(native(&full)).with_context(context)? {
                         pending.push(paths::join(
                             &path,
                             &text(child.with_context(context)?.file_name().into(), &full)?,
@@ -188,7 +194,7 @@ impl Scan {
 /// Names the largest directory in `root`. Counting stops at twice the file limit, to stay quick.
 fn too_large(root: &str, limit: &str, by_size: bool, max_files: u64) -> String {
     let mut sizes: BTreeMap<PathBuf, Totals> = BTreeMap::new();
-    let mut pending = std::collections::VecDeque::from([(PathBuf::from(root), None)]);
+    let mut pending = std::collections::VecDeque::from([(native(root), None)]);
     let mut budget = 0..max_files.saturating_mul(2).max(10_000);
     while let Some((directory, top)) = pending.pop_front() {
         let mut own = Totals::default();
@@ -235,8 +241,8 @@ fn too_large(root: &str, limit: &str, by_size: bool, max_files: u64) -> String {
 
 fn metadata(root: &str, path: &str) -> io::Result<Metadata> {
     match path {
-        "" => fs::metadata(root),
-        path => fs::symlink_metadata(Path::new(root).join(path)),
+        "" => fs::metadata(native(root)),
+        path => fs::symlink_metadata(native(root).join(path)),
     }
 }
 

@@ -25,6 +25,31 @@ pub(super) fn of_service(service: &Value) -> Vec<String> {
         .collect()
 }
 
+/// Returns what has changed in a service or in its imported copy, if it decides what the tasks run or store.
+pub(super) fn changed_part(service: &Value, copy: &Value) -> Option<&'static str> {
+    let parts = [
+        ("images", "Image", ""),
+        ("commands", "Command", ""),
+        ("arguments", "Args", ""),
+        ("variables", "Env", ""),
+        ("mounts", "Mounts", "Source"),
+        ("mounts", "Mounts", "Target"),
+        ("secrets", "Secrets", "SecretName"),
+        ("configs", "Configs", "ConfigName"),
+    ];
+    let read = |service: &Value, field: &str, key: &str| -> Vec<String> {
+        let value = &service["Spec"]["TaskTemplate"]["ContainerSpec"][field];
+        let all = items(value)
+            .iter()
+            .map(|it| text(it.get(key).unwrap_or(it)));
+        all.chain(value.as_str()).map(str::to_owned).collect()
+    };
+    let changed = parts
+        .into_iter()
+        .find(|(_, field, key)| read(service, field, key) != read(copy, field, key));
+    changed.map(|it| it.0)
+}
+
 fn port(port: &Value) -> Option<String> {
     let number = &port["PublishedPort"];
     (port["PublishMode"] != "host").then(|| {
@@ -34,13 +59,7 @@ fn port(port: &Value) -> Option<String> {
 
 fn mount(mount: &Value) -> Option<String> {
     let source = mount["Source"].as_str()?;
-    match text(&mount["Type"]) {
-        "volume" => Some(format!(
-            "the data of volume {source} is not copied. Replicas share one volume here, and run on its node"
-        )),
-        "bind" => Some(format!("{source} has to exist on the nodes")),
-        _ => None,
-    }
+    (mount["Type"] == "bind").then(|| format!("{source} has to exist on the nodes"))
 }
 
 fn constraint(constraint: &Value) -> Option<String> {
@@ -52,9 +71,6 @@ fn constraint(constraint: &Value) -> Option<String> {
     {
         ["node", "id"] => "node IDs are different here",
         ["node", "role"] => "a manager is a host on which `flotilla serve` runs",
-        ["node", "labels"] => {
-            "labels of nodes are not copied; use `docker node update --label-add`"
-        }
         _ => return None,
     };
     Some(format!("{constraint}: {why}"))

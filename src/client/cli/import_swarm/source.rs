@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the swarm is not modified. The API does not expose secret data, so `cat` reads it in a running task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::protocol::stream::{Decoder, Stream};
 use flotilla_model::Endpoint;
@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Kind;
+use super::suspension::resume;
 use super::translate::{id_of, items, name_of, secret_path, text};
 use crate::address::{Address, Origin};
 use crate::client::{self, Client};
@@ -22,7 +23,12 @@ pub(super) struct Swarm {
     configs: Vec<Value>,
     secrets: Vec<Value>,
     services: Vec<Value>,
-    tasks: Vec<Value>,
+    pub(super) tasks: Vec<Value>,
+    pub(super) nodes: Vec<Value>,
+    /// The names of the services that a cutover has stopped.
+    pub(super) suspended: BTreeSet<String>,
+    /// The client for a manager's engine.
+    pub(super) manager: Client,
     /// The engines from the command line, by node ID.
     engines: BTreeMap<String, Engine>,
 }
@@ -35,12 +41,24 @@ impl Swarm {
             let info: Value = engine.get("/info").await?;
             engines.insert(text(&info["Swarm"]["NodeID"]).to_owned(), engine);
         }
-        let services = manager.list("/services").await?;
+        let mut services = manager.list("/services").await?;
+        let mut suspended = BTreeSet::new();
+        // A service that was switched over counts as it was before.
+        for service in &mut services {
+            if resume(&mut service["Spec"]) {
+                suspended.insert(name_of(service).to_owned());
+                service["Endpoint"]["Ports"] =
+                    items(&service["Spec"]["EndpointSpec"]["Ports"]).into();
+            }
+        }
         Ok(Self {
             networks: manager.networks(&services).await?,
             configs: manager.list("/configs").await?,
             secrets: manager.list("/secrets").await?,
             tasks: manager.get("/tasks").await?,
+            nodes: manager.get("/nodes").await?,
+            manager: manager.client,
+            suspended,
             services,
             engines,
         })

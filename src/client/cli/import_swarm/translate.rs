@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::ImportError;
 
 /// An unsatisfiable constraint for global services, which cannot be scaled to 0.
-const UNSATISFIABLE: &str = "node.id==nowhere";
+pub(super) const UNSATISFIABLE: &str = "node.id==nowhere";
 
 /// References in a spec: the list's JSON pointer, the ID field and the name field.
 const REFERENCES: [(&str, &str, &str); 4] = [
@@ -116,7 +116,7 @@ pub(super) fn service(service: &Value, ids: &Ids) -> Result<Value, ImportError> 
     Ok(spec)
 }
 
-fn mode_of(service: &Value) -> Result<Mode, ImportError> {
+pub(super) fn mode_of(service: &Value) -> Result<Mode, ImportError> {
     let spec = ServiceSpec::parse(&service["Spec"].to_string());
     spec.map(|spec| spec.mode).map_err(ImportError::InvalidSpec)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail, ensure};
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::{self, Lookup, Match, Operation};
+use flotilla_model::Endpoint;
 use flotilla_model::admin_api::{StackDeploy, StackService};
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::{Body, Connection, empty, full};
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::client::read_body;
-use crate::connect::{Listener, Managers, error_response};
+use crate::connect::{Listener, Managers, error_response, local_path};
 use crate::files::upload::successful_body;
 
 /// Stands for the ID of an object that does not exist yet. The manager goes by names.
@@ -59,7 +60,7 @@ impl NewObject {
 /// Runs the command, and returns the changes that it would have made.
 pub(super) async fn changes(mut docker: Command, managers: &Managers) -> Result<Changes> {
     let directory = tempfile::tempdir()?;
-    let socket = directory.path().join("docker.sock");
+    let socket = local_path(directory.path(), "docker");
     let listener = Listener::bind(&socket)
         .await
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
@@ -67,7 +68,7 @@ pub(super) async fn changes(mut docker: Command, managers: &Managers) -> Result<
         docker.env_remove(variable);
     }
     docker
-        .env("DOCKER_HOST", format!("unix://{}", socket.display()))
+        .env("DOCKER_HOST", Endpoint::Unix(socket).to_string())
         .kill_on_drop(true);
     let mut child = docker
         .spawn()

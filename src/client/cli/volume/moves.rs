@@ -9,7 +9,6 @@ use clap::Args;
 use flotilla_model::admin_api::{VOLUMES, VolumeMove, VolumeMoveRequest, VolumeMoveState};
 use flotilla_runtime::clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::move_text::{progress, summary};
 use crate::client::Client;
@@ -61,7 +60,7 @@ impl Move {
         if self.dry_run || self.detach {
             return Ok(());
         }
-        let mut interrupts = signal(SignalKind::interrupt())?;
+        let mut interrupts = crate::interrupts::catch()?;
         let done = tokio::select! {
             done = watch(client, &path, out) => Some(done),
             _ = interrupts.recv() => None,

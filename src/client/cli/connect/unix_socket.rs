@@ -1,15 +1,12 @@
-//! The local socket and the stop signals, for any POSIX system.
+//! The local socket on any POSIX system.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use flotilla_model::Endpoint;
-use flotilla_runtime::wait::either;
 use flotilla_transport::Connection;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
-use tokio::signal::unix::{SignalKind, signal};
 
 const BACKLOG: u32 = 1024;
 
@@ -57,15 +54,7 @@ impl Drop for Listener {
     }
 }
 
-/// Returns true if a process listens on this local socket.
-pub(super) async fn is_listening(socket: &Endpoint) -> bool {
-    matches!(socket, Endpoint::Unix(path) if UnixStream::connect(path).await.is_ok())
-}
-
-/// Waits for Ctrl-C or a request to terminate.
-pub(super) async fn interrupted() -> io::Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    either(interrupt.recv(), terminate.recv()).await;
-    Ok(())
+/// Returns the path of the socket with this name in a directory.
+pub(crate) fn local_path(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.sock"))
 }
