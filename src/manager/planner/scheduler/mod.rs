@@ -14,6 +14,7 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+mod act;
 pub(crate) mod affinities;
 mod colocation;
 mod explain;

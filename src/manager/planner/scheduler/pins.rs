@@ -16,7 +16,7 @@ use flotilla_model::{
 use flotilla_state::{NewVolume, deferred, stray_volumes, superseded, volume_holds};
 
 use super::ports::host::{address, publishes};
-use super::{CreateInput, Pin, Unplaceable};
+use super::{Pin, Unplaceable};
 use crate::view::{Joins, ProjectHome, View, networks, overlay, project_of, volumes};
 
 impl View<'_> {
@@ -54,26 +54,6 @@ pub(super) fn pins(
     let unmanaged = unmanaged.filter(|network| !joins.contains(network));
     pins.extend(unmanaged.filter_map(|network| unmanaged_network_pin(view, network)));
     Ok(pins)
-}
-
-/// Returns the pin for a job of act that uses its host's network. It reaches its service containers at `localhost`, and only
-/// the name of their network shows that they belong to it.
-pub(super) fn act_pin(view: &View<'_>, input: &CreateInput<'_>) -> Option<Pin> {
-    let is_job = |name: &&str| name.starts_with("act-") && input.wanted.network_mode.is_host();
-    let job = input.name.as_deref().filter(is_job)?;
-    let network = view.cluster.networks().find(|network| {
-        let rest = network.name.strip_prefix(job);
-        network.team == input.caller.team
-            && rest.is_some_and(|it| it.starts_with('-') && it.ends_with("-network"))
-    })?;
-    let node = networks::node_of_network(view, network)?;
-    Some(Pin {
-        nodes: BTreeSet::from([node]),
-        why: format!(
-            "the job's service containers, which are on {}",
-            view.node_name(node)
-        ),
-    })
 }
 
 /// Returns the pins from the cluster's networks that a container joins.

@@ -295,7 +295,7 @@ impl Scheduler {
         let affinities = &input.policies.affinities;
         let dependencies = pins::pins(view, input.wanted, joins)?;
         let mut restrictions = input.pins.clone();
-        restrictions.extend(pins::act_pin(view, input));
+        restrictions.extend(scheduler::act::job_pin(view, input));
         if input.ingress.is_some() && are_encrypted(view.cluster, joins.ids()) {
             restrictions.extend(scheduler::backend_ports::relay_pin(view));
         }

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use api_compat::containers::create::Create;
+use api_compat::containers::create::{Create, NetworkMode};
 use api_compat::extensions::generic_resources::Amount;
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
@@ -183,10 +183,11 @@ impl Queue {
             hold: Hold::default(),
         });
         let (entry, is_new) = (&self.0[position], ticket.waited.is_zero());
-        // A replacement takes the capacity of its predecessor.
-        let earlier = self.0[..position]
-            .iter()
-            .filter(|_| view.displaced(input).is_none());
+        // A replacement takes the capacity of its predecessor. A container that joins another one belongs to work that has
+        // begun, and the earlier creates may be waiting for that work to end.
+        let passes = view.displaced(input).is_some()
+            || matches!(input.wanted.network_mode, NetworkMode::Container(_));
+        let earlier = self.0[..position].iter().filter(|_| !passes);
         let taken: BTreeSet<_> = earlier
             .flat_map(|it| it.held_from(entry))
             .copied()

@@ -42,6 +42,9 @@ impl Growth {
 impl View<'_> {
     /// Returns the CPU and memory that the container needs, with the defaults of the settings.
     pub fn claim(&self, wanted: &Create<'_>) -> Resources {
+        if crate::scheduler::act::is_step(self, wanted) {
+            return Resources::ZERO;
+        }
         let stated = Resources::new(wanted.claim.cpu_nanos, wanted.claim.memory_bytes);
         self.policy().claim(stated)
     }
