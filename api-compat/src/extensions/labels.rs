@@ -489,7 +489,7 @@ mod tests {
         check("com.flotilla.volume", "it applies to volumes");
         let all = "valid container labels are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
                    com.flotilla.entry, com.flotilla.update, com.flotilla.deploy-keys, com.flotilla.local-edits, \
-                   com.flotilla.on-node-loss, com.flotilla.on-unhealthy, \
+                   com.flotilla.on-node-loss, com.flotilla.on-unhealthy, com.flotilla.wait, \
                    com.flotilla.min-available, com.flotilla.exclusive, com.flotilla.socket, \
                    com.flotilla.http, com.flotilla.route, com.flotilla.port, com.flotilla.tls, com.flotilla.backend-protocol, \
                    com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, com.flotilla.drain, \
