@@ -274,6 +274,21 @@ pub fn traefik() -> Result<PathBuf, Unavailable> {
     Ok(from_conda_forge("traefik", "3.7.1")?.join("bin/traefik"))
 }
 
+/// Returns the path of act, which runs the workflows of GitHub Actions.
+pub fn act() -> Result<PathBuf, Unavailable> {
+    Ok(from_conda_forge("act", "0.2.87")?.join("bin/act"))
+}
+
+/// Returns the path of Buildbot. Its worker and its Docker client are installed too.
+pub fn buildbot() -> Result<PathBuf, Unavailable> {
+    client("buildbot", |root| {
+        print_line("installing Buildbot with apt-get");
+        install_packages(&["buildbot", "buildbot-worker", "python3-docker"])?;
+        Ok(fs::create_dir_all(root)?)
+    })?;
+    Ok("/usr/bin/buildbot".into())
+}
+
 /// Returns the path of Prometheus.
 pub fn prometheus() -> Result<PathBuf, Unavailable> {
     Ok(from_conda_forge("prometheus", "2.34.0")?.join("bin/prometheus"))

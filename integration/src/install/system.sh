@@ -2,7 +2,7 @@
 set -eu
 cd "$1"
 rm -rf root
-packages='systemd-sysv udev dbus kmod iproute2 procps ca-certificates curl apparmor ufw openssh-server docker.io
+packages='systemd-sysv udev dbus kmod iproute2 procps ca-certificates curl apparmor ufw sudo openssh-server docker.io
     nfs-kernel-server linux-image-cloud-amd64 tiny-initramfs'
 [ "$2" = bookworm ] || packages="$packages docker-cli docker-compose"
 # The mounts of the installation end with this namespace, also if it is killed.

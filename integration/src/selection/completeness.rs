@@ -6,7 +6,7 @@ use super::choice;
 use super::lists::{Lists, STEP, matches, suite};
 
 /// The number of shards in the manual, and the time that each may take besides its build.
-const SHARDS: usize = 8;
+const SHARDS: usize = 10;
 const SHARD_MINUTES: u32 = 36;
 
 /// Returns a message for each gap. `exists` tells whether the repository has a path.

@@ -7,6 +7,7 @@
     reason = "the lab runs real processes in real time"
 )]
 
+mod adoption;
 mod cli;
 mod crashes;
 mod dashboard;
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
     integration::harness::main(vec![
         machines::suite(),
         machines::older_suite(),
+        machines::release_suite(),
         kernels::suite(),
         durability::suite(),
         deploys::example_suite(),
@@ -46,6 +48,7 @@ fn main() -> ExitCode {
         differential::suite(),
         sdks::suite(),
         operations::suite(),
+        adoption::suite(),
         cli::suite(),
         services::suite(),
         managers::suite(),

@@ -2,6 +2,8 @@
 //!
 //! The machines are emulated, so this needs an optimised program in `FLOTILLA_BIN`.
 
+mod release;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -25,6 +27,15 @@ pub(crate) fn suite() -> Suite {
 pub(crate) fn older_suite() -> Suite {
     let cases = vec![case("the_main_steps_work_on_debian_12", debian_12)];
     Suite::new("older_machines", Spec::hosts(0), cases)
+}
+
+/// The tour of the files that `.ci/release` has built.
+pub(crate) fn release_suite() -> Suite {
+    let cases = vec![case(
+        "three_fresh_servers_become_a_cluster_and_return",
+        release::tour,
+    )];
+    Suite::new("release", Spec::hosts(0), cases)
 }
 
 fn debian_13(lab: &Lab) -> Result<()> {

@@ -1,4 +1,5 @@
-//! The task pages of the manual, each with what its commands take for granted. The tours of whole machines follow `hosts.md`.
+//! The task pages of the manual, each with what its commands take for granted. The tours of whole machines follow `hosts.md`
+//! and `install.md`.
 
 use integration::harness::{Case, case};
 
@@ -93,7 +94,13 @@ const CONTAINERS: Rules = &[
         After("docker volume create host1/data; docker run --rm -v data:/v busybox touch /v/file"),
     ),
 ];
-const FAILURES: Rules = &[(
+const CI: Rules = &[(
+    "act ",
+    Elsewhere("it needs a workflow; see the suite adoption"),
+)];
+const FAILURES: Rules = &[
+("node roll", Elsewhere("it reboots hosts; see the suite adoption and the tour of a release")),
+(
     "com.flotilla.superseded",
     After(
         "docker run -d --name web --restart always my/writer
@@ -191,6 +198,7 @@ pub(super) fn cases() -> Vec<Case> {
         page!("access", "access", TLS, ACCESS),
         page!("backups", "backups", "", BACKUPS),
         page!("bind_mounts", "bind-mounts", "", BIND_MOUNTS),
+        page!("ci", "ci", "", CI),
         page!("containers", "containers", "", CONTAINERS),
         page!("disks", "disks", "", &[]),
         page!("failures", "failures", "", FAILURES),

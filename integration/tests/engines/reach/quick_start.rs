@@ -1,4 +1,4 @@
-//! Runs the commands of the README's "Five minutes" as they are written.
+//! Runs the commands of the README's "Try it without installing" as they are written.
 
 use anyhow::{Context, Result, ensure};
 use integration::companion::Companion;

@@ -25,12 +25,12 @@ pub(super) fn with_own_lab(
     outcome.unwrap_or_else(|_| Err(anyhow!("the case panicked")))
 }
 
-/// Returns the commands of the README's "Five minutes".
+/// Returns the commands of the README's "Try it without installing".
 pub(super) fn quick_start() -> Vec<String> {
     let mut sections = README.split("\n## ");
     commands(
         sections
-            .find(|it| it.starts_with("Five minutes"))
+            .find(|it| it.starts_with("Try it without installing"))
             .unwrap_or_default(),
     )
 }
@@ -48,7 +48,7 @@ pub(super) fn commands(page: &str) -> Vec<String> {
 pub(super) struct Shell<'a> {
     docker: Docker,
     path: String,
-    /// Replaces `/tmp`.
+    /// Replaces `/tmp` and `$HOME`.
     scratch: &'a Path,
 }
 
@@ -74,7 +74,9 @@ impl<'a> Shell<'a> {
     }
 
     pub(super) fn command(&self, line: &str) -> Result<Command> {
-        let line = line.replace("/tmp/", &format!("{}/", self.scratch.display()));
+        let line = line
+            .replace("$HOME/", "/tmp/")
+            .replace("/tmp/", &format!("{}/", self.scratch.display()));
         let mut command = Command::new("env");
         self.docker.point(&mut command)?;
         command

@@ -1,12 +1,15 @@
 //! Imports the services of an engine in swarm mode into a cluster that includes this engine.
 
 use std::process::Command;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use integration::client::Docker;
 use integration::cluster::{Cluster, words};
+use integration::deploys::with_clients;
 use integration::lab::Lab;
-use integration::wait;
+use integration::{wait, web};
 
 use crate::services::{SETTLE_TIMEOUT, runs, swarm};
 
@@ -33,6 +36,116 @@ pub(crate) fn switches_over(lab: &Lab) -> Result<()> {
     let done = fill(old).and_then(|()| migrate(&swarm(lab)?, old));
     run(old, "swarm leave --force")?;
     done
+}
+
+/// A stack of a swarm of two hosts goes to the cluster and back. Its database has outdated data on the other host.
+pub(crate) fn cuts_over_and_reverts(lab: &Lab) -> Result<()> {
+    let (first, second) = (lab.host(0), lab.host(1));
+    run(
+        first.client(),
+        &format!("swarm init --advertise-addr {}", first.address()),
+    )?;
+    let joined = run(first.client(), "swarm join-token -q worker").and_then(|token| {
+        run(
+            second.client(),
+            &format!("swarm join --token {token} {}", first.address()),
+        )
+    });
+    let done = joined.and_then(|_| switch_a_stack(lab));
+    let left = [second, first].map(|host| run(host.client(), "swarm leave --force"));
+    done.and(left.into_iter().try_for_each(|it| it.map(drop)))
+}
+
+fn switch_a_stack(lab: &Lab) -> Result<()> {
+    let (old, data) = (lab.host(0).client(), lab.host(1));
+    let create = "service create -q --no-resolve-image --stop-signal KILL --label com.docker.stack.namespace=shop";
+    let server = "busybox sh -c 'echo start >>/data/index.html; exec httpd -f -h /data'";
+    run(
+        old,
+        "run --rm -v data:/data busybox sh -c 'echo outdated >/data/index.html'",
+    )?;
+    run(old, "node update --label-add disk=ssd host2")?;
+    run(old, "node update --availability pause host1")?;
+    run(
+        old,
+        &format!(
+            "{create} --name db --mount source=data,target=/data -p mode=host,published=8090,target=80 {server}"
+        ),
+    )?;
+    run(old, "node update --availability active host1")?;
+    run(
+        old,
+        &format!(
+            "{create} --name agent --mode global --constraint node.labels.disk==ssd busybox sleep 600"
+        ),
+    )?;
+    let cluster = swarm(lab)?;
+    let import =
+        |options: &str| cluster.flotilla(&format!("import-swarm {} {options}", old.endpoint()));
+    let has_started = |times: usize| {
+        let page = web::curl(&format!("http://{}:8090", data.address()))?;
+        ensure!(page == "start\n".repeat(times), "{page}");
+        Ok(())
+    };
+
+    let checked = import("--check")?.ok()?;
+    for words in [
+        "host2 (disk): would be copied",
+        "volume data: would be bound to host2",
+        "service db: would be created",
+    ] {
+        ensure!(checked.contains(words), "{words}: {checked}");
+    }
+    cluster.assert_output("service ls -q", "")?;
+    ensure!(
+        cluster
+            .flotilla("node ls -q -f label=disk")?
+            .ok()?
+            .is_empty()
+    );
+    import("--cutover nosuch")?.error_text()?;
+
+    let switch = |options: &str, starts: usize| {
+        let gap = longest_gap(&format!("http://{}:8090", data.address()), || {
+            import(options)?.ok()?;
+            has_started(starts)
+        })?;
+        println!("{options}: at most {gap:.1?} without a response");
+        anyhow::Ok(())
+    };
+    switch("--cutover shop", 2)?;
+    // The repeated command changes nothing.
+    import("--cutover shop")?.ok()?;
+    has_started(2)?;
+    runs(&cluster, "agent", "1/1")?;
+    ensure!(run(old, "service ps -q -f desired-state=running db agent")?.is_empty());
+    switch("--revert shop", 3)?;
+    cluster.assert_output("service ps -q -f desired-state=running db agent", "")?;
+
+    // A stack that cannot start in the cluster returns by itself.
+    cluster.ok("service update -d --reserve-memory 900g db")?;
+    let failed = import("--cutover shop --timeout 25s")?.error_text()?;
+    ensure!(
+        failed.contains("shop was not switched") && failed.contains("no node fits"),
+        "{failed}"
+    );
+    has_started(4)
+}
+
+/// Requests a page repeatedly during `work`, and returns the longest time between two responses.
+fn longest_gap(url: &str, work: impl FnOnce() -> Result<()>) -> Result<Duration> {
+    let (sender, responses) = mpsc::channel();
+    let request = || {
+        let page = web::curl(url)?;
+        sender.send(Instant::now())?;
+        Ok(page)
+    };
+    request()?;
+    with_clients([&request], work)?;
+    request()?;
+    let times: Vec<_> = responses.try_iter().collect();
+    let gaps = times.windows(2).map(|it| it[1].duration_since(it[0]));
+    Ok(gaps.max().unwrap_or_default())
 }
 
 fn run(docker: &Docker, line: &str) -> Result<String> {
@@ -98,7 +211,7 @@ fn import(cluster: &Cluster, old: &Docker) -> Result<String> {
         "network back-imported: created",
         "secret unread: NOT imported: no running task has it",
         "service idle: NOT imported: it needs unread",
-        "idle: the data of volume data is not copied",
+        "idle: no task shows which host has the data of volume data",
         "2 not imported",
     ] {
         ensure!(

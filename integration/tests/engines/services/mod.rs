@@ -140,6 +140,10 @@ fn cases() -> Vec<Case> {
             leaders::schedule,
         ),
         case("a_real_swarm_is_imported", import::switches_over),
+        case(
+            "a_stack_is_cut_over_and_reverted",
+            import::cuts_over_and_reverts,
+        ),
         case("a_stack_brings_its_secrets_and_configs", files::stack),
         case("cli_output_matches_swarm_mode", swarm_parity::agrees),
         case("permanent_swarm_mode_reports_its_nodes_and_files", for_good),

@@ -23,7 +23,6 @@ pub struct Records {
     pub cluster: String,
     /// The containers of tasks.
     pub tasks: BTreeSet<String>,
-
     /// Flotilla's volumes that have data which exists nowhere else.
     pub data: BTreeSet<String>,
 }
@@ -44,7 +43,6 @@ impl Records {
         Self {
             cluster: view.settings.cluster.to_string(),
             tasks: (tasks.filter_map(|it| Some(it.container?.to_string()))).collect(),
-
             data: (written.map(|(volume, ..)| volume.to_owned()))
                 .chain(last_copies.map(|it| Storage::Config.volume(it.id)))
                 .collect(),
@@ -228,7 +226,6 @@ mod tests {
         let records = Records {
             cluster: "c".to_owned(),
             tasks: set(&["web.1", "web.2"]),
-
             data: set(&["flotilla-upload-file-written"]),
         };
         let lists = [
