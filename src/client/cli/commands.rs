@@ -10,6 +10,7 @@ use crate::alerts::Alerts;
 use crate::audit::Audit;
 use crate::backup::Backup;
 use crate::client_cert::ClientCert;
+use crate::command::Error;
 use crate::connect::Connect;
 use crate::dashboard::Dashboard;
 use crate::explain::Explain;
@@ -133,9 +134,9 @@ impl ClientCommand {
     pub fn run(self, program: &OwnProgram) -> anyhow::Result<()> {
         let out = &mut io::stdout();
         let outcome = match self {
-            Self::Init(args) => return args.run(program, out),
-            Self::Upgrade(args) => return args.run(program, out),
-            Self::Uninstall(args) => return args.run(out),
+            Self::Init(args) => args.run(program, out).map_err(Error::Failed),
+            Self::Upgrade(args) => args.run(program, out).map_err(Error::Failed),
+            Self::Uninstall(args) => args.run(out).map_err(Error::Failed),
             Self::Connect(args) => return args.run(out),
             Self::Secret(args) => args.run(SECRETS, out),
             Self::Config(args) => args.run(CONFIGS, out),
