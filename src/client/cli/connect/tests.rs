@@ -166,7 +166,7 @@ async fn only_reads_are_repeated() {
 async fn a_local_socket_is_not_a_manager() {
     let stubs = Stubs::start().await;
     let local = upstream::Upstream::new(Endpoint::Unix(stubs.serve().await), true);
-    let error = local.probe().await.unwrap_err().to_string();
+    let error = local.probe(false).await.unwrap_err().to_string();
     assert!(error.contains("socket of `flotilla connect`"), "{error}");
 }
 

@@ -27,7 +27,9 @@ use crate::Error;
 /// Timeout for the nodes to stop sending connections to one that is about to shut down.
 const REROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a starting manager waits for a silent engine.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
+const START_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The same for a node that is reached over ssh, because a login takes about ten round trips.
+const SSH_START_TIMEOUT: Duration = Duration::from_millis(3500);
 /// The interval between attempts to contact a new engine.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a starting manager waits for the first lists of its engines.
@@ -42,11 +44,14 @@ impl Nodes {
         }
         let contacts = contacts.into_iter().map(|contact| async move {
             let member = &contact.member;
+            let timeout = contact
+                .node
+                .map_or(START_TIMEOUT, |_| start_timeout(member));
             let connecting = async {
                 let address = member.address.as_deref();
                 tokio::join!(
                     biased;
-                    tokio::time::timeout(START_TIMEOUT, self.contact_engine(member)),
+                    tokio::time::timeout(timeout, self.contact_engine(member)),
                     self.resolve_address(&member.endpoint, address, None),
                 )
             };
@@ -64,12 +69,14 @@ impl Nodes {
                 }
                 (other, _) => other.map(|contacted| contacted.map(|engine| engine.facts)),
             };
+            // An engine that accepts a connection and does not respond may be starting.
+            let contacted = contacted.unwrap_or(Err(Obstacle::SilentAtStart(timeout)));
             (contact, contacted, address)
         });
         let contacts = futures_util::future::join_all(contacts).await;
         let addresses: Vec<_> = contacts.iter().filter_map(|(_, _, it)| *it).collect();
         for (contact, contacted, address) in contacts {
-            if let Ok(Err(obstacle @ Obstacle::Unreachable(_))) = &contacted
+            if let Err(obstacle @ Obstacle::Unreachable(_)) = &contacted
                 && contact.member.assumed
             {
                 let engine = contact.member.endpoint.shown();
@@ -81,8 +88,6 @@ impl Nodes {
                 tracing::warn!("{NO_NODES}");
                 continue;
             }
-            // An engine that accepts a connection and does not respond may be starting.
-            let contacted = contacted.unwrap_or(Err(Obstacle::SilentAtStart(START_TIMEOUT)));
             // Derived at once, because the other nodes' networks drop a node without an address.
             let address = match (&contact.member.endpoint, &contacted) {
                 (Endpoint::Unix(_), Ok(facts)) if contact.member.address.is_none() => {
@@ -453,5 +458,13 @@ fn absence(cluster: &Cluster, node: NodeId, since: Timestamp, reason: String) ->
         since,
         reason,
         committed: committed.collect(),
+    }
+}
+
+/// Returns how long a manager waits for its first contact with a known node, before it takes the node for down.
+pub(super) const fn start_timeout(member: &Member) -> Duration {
+    match member.endpoint {
+        Endpoint::Ssh { .. } => SSH_START_TIMEOUT,
+        Endpoint::Unix(_) | Endpoint::Tcp { .. } => START_TIMEOUT,
     }
 }

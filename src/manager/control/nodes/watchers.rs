@@ -11,7 +11,7 @@ use flotilla_state::{Cause, Cluster, Tombstone, cancelled_moves, changes, deferr
 
 use super::Nodes;
 use super::claims::Obstacle;
-use crate::nodes::registration::START_TIMEOUT;
+use crate::nodes::registration::start_timeout;
 
 impl Nodes {
     /// Keeps the fleet in sync with the state, until the manager stops.
@@ -195,7 +195,7 @@ impl Nodes {
         let member = Member::at(endpoint);
         let (contacted, address) = tokio::join!(
             biased;
-            tokio::time::timeout(START_TIMEOUT, self.contact_engine(&member)),
+            tokio::time::timeout(start_timeout(&member), self.contact_engine(&member)),
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
         let contacted = contacted.unwrap_or(Err(Obstacle::Silent));
