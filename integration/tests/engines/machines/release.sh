@@ -10,7 +10,8 @@ PATH=$PWD/bin:$PATH
 # The processors are emulated.
 slow=(--set node-timeout=40s)
 
-on() { ssh "root@$1" "set -e; ${*:2}"; }
+# on <server> <script>
+on() { ssh "root@$1" -- "set -e; $2"; }
 page() { curl -fsS --noproxy '*' --max-time 20 "$@"; }
 
 # eventually <command…>: waits until a command succeeds.
@@ -118,9 +119,9 @@ step_returned() {
 }
 
 step_roll() {
-    boot=$(on "$two" cat /proc/sys/kernel/random/boot_id)
+    boot=$(on "$two" 'cat /proc/sys/kernel/random/boot_id')
     flotilla node roll vm2 -- reboot
-    [[ $(on "$two" cat /proc/sys/kernel/random/boot_id) != "$boot" ]]
+    [[ $(on "$two" 'cat /proc/sys/kernel/random/boot_id') != "$boot" ]]
     prints '3 of 3 reachable' eventually_status
     serves "$one" "$two" "$three"
 }
