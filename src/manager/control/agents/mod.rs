@@ -28,13 +28,12 @@ use flotilla_model::NodeId;
 use flotilla_planner::agents::problems;
 use flotilla_protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_runtime::KeyedLock;
-use parking_lot::Mutex;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use self::planning::AgentPlanning;
 use self::sync::AgentSyncs;
 use self::wakeups::Wakeups;
-use crate::background::{Periodic, WorkAttempts};
+use crate::background::{Periodic, Warnings, WorkAttempts};
 use crate::leader::RELAY_KEY;
 use crate::leader::term::Term;
 use crate::{Autoscaler, Core, Error};
@@ -49,7 +48,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Agents {
     core: Arc<Core>,
     autoscaler: Arc<Autoscaler>,
-    warnings: Mutex<Vec<String>>,
+    warnings: Warnings,
     /// Keeps a node's agents from importing their image twice.
     creating: KeyedLock<NodeId>,
     socket_clients: Arc<socket_links::SocketClients>,
@@ -60,7 +59,7 @@ impl Agents {
         Arc::new(Self {
             core: Arc::clone(core),
             autoscaler: Arc::clone(autoscaler),
-            warnings: Mutex::default(),
+            warnings: Warnings::default(),
             creating: KeyedLock::default(),
             socket_clients: socket_links::SocketClients::new(core),
         })
@@ -105,7 +104,7 @@ impl Agents {
     /// Returns the warnings about agents and encryption. It never waits for a node.
     pub fn warnings(&self) -> Vec<String> {
         let mut all = self.core.view(problems::encryption_warnings);
-        all.extend_from_slice(&self.warnings.lock());
+        all.extend(self.warnings.get());
         all
     }
 
@@ -135,10 +134,12 @@ impl Periodic for IngressChecks<'_> {
 
     async fn run(&mut self) -> Result<(), Error> {
         let core = &self.0.core;
-        let nodes = core.cluster().nodes().map(|node| node.id).collect();
-        let reports = queries::newest_reports(core, Kind::Ingress, nodes).await;
-        let warnings = core.view(|view| problems::ingress_warnings(view, &reports));
-        *self.0.warnings.lock() = warnings;
+        let check = || async {
+            let nodes = core.cluster().nodes().map(|node| node.id).collect();
+            let reports = queries::newest_reports(core, Kind::Ingress, nodes).await;
+            core.view(|view| problems::ingress_warnings(view, &reports))
+        };
+        self.0.warnings.refresh(check).await;
         Ok(())
     }
 }

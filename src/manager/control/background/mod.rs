@@ -12,6 +12,7 @@ mod concurrent;
 mod converging;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::concurrent::{Attempt, Concurrent, WorkAttempts};
 pub(crate) use self::converging::{Converging, Rounds, Targets};
+pub(crate) use self::warnings::Warnings;
 
 /// A task that makes one pass at a time. Its fields hold what one pass leaves for the next.
 pub trait Periodic: Send {

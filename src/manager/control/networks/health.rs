@@ -44,20 +44,7 @@ impl Periodic for OverlayChecks<'_> {
     }
 
     async fn run(&mut self) -> Result<(), crate::Error> {
-        let mut found = Vec::new();
-        let networks: Vec<_> = self.0.core.cluster().networks().cloned().collect();
-        for network in networks {
-            let Some((check, blocked)) = self.0.query_switches(&network).await else {
-                continue;
-            };
-            if check.nodes.len() > 1 {
-                found.extend(warnings(&check));
-            }
-            if let Some(vni) = blocked {
-                self.0.renumber(&network, vni).await;
-            }
-        }
-        *self.0.warnings.lock() = found;
+        self.0.warnings.refresh(|| self.0.check_all()).await;
         Ok(())
     }
 }
@@ -77,6 +64,24 @@ impl Networks {
             }
             Some(check)
         })
+    }
+
+    /// Returns the warnings about all networks, and replaces blocked VNIs.
+    async fn check_all(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        let networks: Vec<_> = self.core.cluster().networks().cloned().collect();
+        for network in networks {
+            let Some((check, blocked)) = self.query_switches(&network).await else {
+                continue;
+            };
+            if check.nodes.len() > 1 {
+                found.extend(warnings(&check));
+            }
+            if let Some(vni) = blocked {
+                self.renumber(&network, vni).await;
+            }
+        }
+        found
     }
 
     /// Returns the check's result, and the network's VNI if a host blocks it.
@@ -123,7 +128,7 @@ impl Networks {
 
     /// Returns one warning for each problem with an overlay network.
     pub fn network_warnings(&self) -> Vec<String> {
-        self.warnings.lock().clone()
+        self.warnings.get()
     }
 
     /// Replaces a blocked VNI if this manager is the leader. The next round retries a failure.

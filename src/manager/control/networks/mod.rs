@@ -56,6 +56,7 @@ use parking_lot::Mutex;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
+use crate::background::Warnings;
 use crate::job_error::log_if_failed;
 use crate::leader::log::Proposal;
 use crate::{Cleanup, Core, Error};
@@ -147,7 +148,7 @@ pub struct Networks {
     /// The names of the networks that clients are creating.
     new_names: KeyedLock<String>,
     /// Problems found by the latest overlay health checks.
-    warnings: Mutex<Vec<String>>,
+    warnings: Warnings,
 }
 
 impl Networks {
@@ -157,7 +158,7 @@ impl Networks {
             cleanup: Arc::clone(cleanup),
             locks: Locks::default(),
             new_names: KeyedLock::default(),
-            warnings: Mutex::default(),
+            warnings: Warnings::default(),
         })
     }
 
