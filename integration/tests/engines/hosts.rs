@@ -24,6 +24,7 @@ pub(crate) fn suite() -> Suite {
         case("a_manager_behind_nat_knows_its_host", behind_nat),
         case("the_local_engine_gets_an_address", local_engine),
         case("a_late_ping_over_slow_ssh_is_no_loss", late_ping),
+        case("a_starting_manager_waits_for_slow_ssh", slow_start),
         case("switches_are_queried_over_slow_ssh", slow_queries),
         case("a_hung_engine_is_checked_over_its_login", hung_engine),
         case("a_tripped_ssh_limit_recovers", ssh_limit),
@@ -199,6 +200,19 @@ fn late_ping(lab: &Lab) -> Result<()> {
         Ok(count("node is ready") > recoveries)
     })?;
     ensure!(count("node is down") == losses, "the node was marked down");
+    Ok(())
+}
+
+/// The shell alone takes longer than a starting manager waits for an engine over TCP.
+fn slow_start(lab: &Lab) -> Result<()> {
+    let host = lab.host(0);
+    let mut cluster = over_ssh(lab, host.ssh(), &[])?;
+    cluster.manager.stop()?;
+    let _slow = host.start_shells_with("sleep 1.6")?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(1)?;
+    let log = cluster.manager.log();
+    ensure!(!log.contains("cannot be reached"), "{log}");
     Ok(())
 }
 

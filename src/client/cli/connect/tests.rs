@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_model::admin_api::MANAGERS;
 use flotilla_runtime::spawn::spawn_detached;
@@ -20,6 +21,8 @@ enum Mode {
     /// Closes the connection after reading a request.
     Crashing,
     Silent,
+    /// Responds later than a manager among several may.
+    Slow,
 }
 
 /// Managers `a` and `b`, which respond with their names. `a` is in use and follows `mode`.
@@ -81,15 +84,18 @@ async fn stub(name: &str, mode: Arc<Mutex<Mode>>, mut client: Connection) -> io:
     loop {
         let head = read_head(&mut client).await?;
         let mode = *mode.lock();
+        if mode == Mode::Slow {
+            tokio::time::sleep(upstream::FIRST_PROBE_TIMEOUT + Duration::from_secs(1)).await;
+        }
         let body = match mode {
             Mode::Crashing => return Ok(()),
             Mode::Silent => std::future::pending().await,
-            Mode::Up if head.contains(MANAGERS) => {
+            Mode::Up | Mode::Slow if head.contains(MANAGERS) => {
                 r#"[{"ID":"1","Role":"leader","Reachable":true}]"#
             }
-            Mode::Up if head.contains(" / ") => name,
+            Mode::Up | Mode::Slow if head.contains(" / ") => name,
             // Any other request is a stream, which is echoed after its end.
-            Mode::Up => {
+            Mode::Up | Mode::Slow => {
                 let status = if head.contains("upgrade") { 101 } else { 200 };
                 client
                     .write_all(format!("HTTP/1.1 {status} OK\r\n\r\n").as_bytes())
@@ -160,6 +166,15 @@ async fn only_reads_are_repeated() {
             assert!(stream.read_u8().await.is_err());
         }
     }
+}
+
+#[tokio::test]
+async fn a_command_waits_for_its_only_manager() {
+    let stubs = Stubs::start().await;
+    *stubs.mode.lock() = Mode::Slow;
+    let only = Endpoint::Unix(stubs.dir.path().join("a"));
+    Managers::at(only).await.unwrap();
+    assert_eq!(stubs.send("GET").await.unwrap(), "b");
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ pub(super) const PROBE_HEADER: &str = "flotilla-connect-probe";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the first probe on a connection, which over ssh waits for a remote program to start.
-const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// For a command's only manager. There is no other one to turn to, and new ssh logins would add to a busy host's load.
 const PATIENT_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Short enough that no NAT has forgotten the connection.
