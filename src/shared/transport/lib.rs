@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `plain` | Unix sockets and plain TCP |
 //! | `tls` | TLS to a dockerd with `--tlsverify` |
-//! | `ssh` | `docker system dial-stdio` through OpenSSH |
+//! | `ssh` | `docker system dial-stdio` and socket forwarding through OpenSSH |
 //! | `resolve` | host name resolution |
 //! | `advice` | error messages for failed connections |
 //! | `body` | HTTP body types |

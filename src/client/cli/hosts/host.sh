@@ -53,7 +53,7 @@ step_authorize() {
     umask 077
     mkdir -p ~/.ssh
     while read -r type key owner; do
-        line="restrict $type $key $comment$owner"
+        line="restrict,port-forwarding $type $key $comment$owner"
         if ! grep -qsxF "$line" ~/.ssh/authorized_keys; then
             without ~/.ssh/authorized_keys -wF "$comment$owner"
             append ~/.ssh/authorized_keys "$line"

@@ -9,13 +9,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use flotilla_model::SshTarget;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_runtime::wait::poll_until;
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::watch;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -23,8 +25,10 @@ use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::Notify;
 
 use crate::advice;
+use crate::ssh::forwarding::{Forwarding, Located};
 use crate::ssh::process::{Ended, Process, Purpose};
 use crate::ssh::throttle::Throttle;
+use crate::ssh::traffic::Traffic;
 
 /// Timeout for a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,17 +37,14 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The polling interval for the control socket, which appears once `ssh` has logged in.
 const SOCKET_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time after which an unused login ends.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between idle checks.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Connections per login. By default a host accepts ten (`MaxSessions`), the login's own included.
+/// Sessions per login. By default a host accepts ten (`MaxSessions`), the login's own included.
 pub(super) const CONNECTIONS: usize = 8;
 /// The last connection is reserved for the health probe, which has no time to wait for an additional login.
 pub(super) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
-/// The silence after which a master is considered stuck, if a connection has closed without having received data. It
-/// counts from the opening of that connection, or from the last data on any other. A health probe waits as long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Forwarded connections per login. Each takes a file descriptor of `ssh` and one of sshd, which may have only 1,024.
+const FORWARDED_CONNECTIONS: usize = 256;
 /// The interval between echoes while the host is being checked.
 const ECHO_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of echoes after a check. They last until the next one.
@@ -62,7 +63,10 @@ pub(super) struct Master {
     dial_timeout: Duration,
     throttle: Arc<Throttle>,
     login: watch::Sender<Login>,
-    traffic: Mutex<Traffic>,
+    traffic: Arc<Mutex<Traffic>>,
+    /// By the engine's socket.
+    forwardings: Mutex<BTreeMap<Option<String>, Arc<Forwarding>>>,
+    has_retried_forwarding: AtomicBool,
     /// The processes of closed connections whose remote command still runs.
     closing: Mutex<Vec<Process>>,
     /// Signals a check of the host.
@@ -88,7 +92,7 @@ impl Master {
     /// Returns a login to `target`: an existing one if it has fewer than `limit` connections, else a new one.
     pub(super) fn to(target: &SshTarget, limit: usize) -> Arc<Self> {
         let now = clock::instant();
-        let mut all = MASTERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = MASTERS.lock();
         all.retain(|_, masters| masters.iter().any(|master| master.strong_count() > 0));
         let masters = all.entry(target.clone()).or_default();
         masters.retain(|master| master.strong_count() > 0);
@@ -111,7 +115,9 @@ impl Master {
             dial_timeout,
             throttle: Throttle::of(target),
             login: watch::Sender::new(Login::Connecting),
-            traffic: Mutex::new(Traffic::new(now)),
+            traffic: Arc::new(Mutex::new(Traffic::new(now))),
+            forwardings: Mutex::default(),
+            has_retried_forwarding: AtomicBool::new(false),
             closing: Mutex::default(),
             checked: Notify::new(),
         });
@@ -121,10 +127,72 @@ impl Master {
         master
     }
 
+    /// Returns the forwarding of a working login to an engine's socket on `target`, if one can take a connection.
+    pub(super) fn find_forwarding(
+        target: &SshTarget,
+        engine: &Option<String>,
+    ) -> Option<Arc<Forwarding>> {
+        let now = clock::instant();
+        let all = MASTERS.lock();
+        let masters = all.get(target)?.iter().filter_map(Weak::upgrade);
+        masters.filter(|it| it.is_usable(now)).find_map(|master| {
+            let forwarding = master
+                .forwardings
+                .lock()
+                .get(engine)
+                .and_then(if_available)?;
+            master.traffic().dialled(now);
+            Some(forwarding)
+        })
+    }
+
+    /// Returns this login's forwarding to an engine's socket, if it can take a connection. The first call sets it up.
+    pub(super) fn forwarding(
+        self: &Arc<Self>,
+        login: &Arc<Path>,
+        engine: &Option<String>,
+        located: &Arc<Located>,
+    ) -> Option<Arc<Forwarding>> {
+        let start = || {
+            let traffic = Arc::clone(&self.traffic);
+            let new = Arc::new(Forwarding::new(
+                self.target.clone(),
+                Arc::clone(login),
+                traffic,
+            ));
+            let (master, forwarding) = (Arc::clone(self), Arc::clone(&new));
+            let (engine, located) = (engine.clone(), Arc::clone(located));
+            spawn_detached(
+                tracing::debug_span!("ssh", host = self.target.host),
+                async move {
+                    forwarding.set_up(engine, &located).await;
+                    // Until here the setup counts as a session, since it may need one.
+                    drop(master);
+                },
+            );
+            new
+        };
+        if_available(
+            self.forwardings
+                .lock()
+                .entry(engine.clone())
+                .or_insert_with(start),
+        )
+    }
+
+    /// Lets a refused forwarding be tried once more, because a session has shown that the engine now runs.
+    pub(super) fn retry_forwarding(&self, engine: &Option<String>) {
+        let mut forwardings = self.forwardings.lock();
+        let is_refused = forwardings.get(engine).is_some_and(|it| it.is_refused());
+        if is_refused && !self.has_retried_forwarding.swap(true, Ordering::Relaxed) {
+            forwardings.remove(engine);
+        }
+    }
+
     /// Returns true if a login to `target` has received data within this time. The logins then exchange echoes for some
     /// seconds, so that the answer stays true while only the engine is silent.
     pub(super) fn check_logins(target: &SshTarget, within: Duration) -> bool {
-        let all = MASTERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = MASTERS.lock();
         let masters = all.get(target).into_iter().flatten();
         let times = masters.filter_map(Weak::upgrade).filter_map(|master| {
             master.checked.notify_one();
@@ -139,12 +207,16 @@ impl Master {
     }
 
     fn has_capacity(self: &Arc<Self>, limit: usize, now: Instant) -> bool {
-        let is_over = matches!(*self.login.borrow(), Login::Failed(..) | Login::Ended);
         // The caller and the login's own task hold one reference each.
         let is_full = Arc::strong_count(self) + self.reap_closing() >= limit + 2;
+        !is_full && self.is_usable(now)
+    }
+
+    fn is_usable(&self, now: Instant) -> bool {
+        let is_over = matches!(*self.login.borrow(), Login::Failed(..) | Login::Ended);
         // A login that seems stuck may have recovered, and is the only chance while the host rejects new ones.
         let is_stuck = self.traffic().is_stuck(now) && !self.throttle.pauses_logins();
-        !is_over && !is_full && !is_stuck
+        !is_over && !is_stuck
     }
 
     /// Returns the host of this login.
@@ -180,19 +252,24 @@ impl Master {
     /// Takes the process of a closed connection. The host counts its session until the remote command exits, and if the host
     /// refused a session, `ssh` would log in by itself and bypass the throttle.
     pub(super) fn keep_until_exit(&self, process: Process) {
-        let mut closing = self.closing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut closing = self.closing.lock();
         closing.push(process);
     }
 
     /// Reaps the processes that have exited, and returns the number of the others.
     fn reap_closing(&self) -> usize {
-        let mut closing = self.closing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut closing = self.closing.lock();
         closing.retain_mut(Process::is_running);
         closing.len()
     }
 
+    fn has_forwarded_connections(&self) -> bool {
+        let forwardings = self.forwardings.lock();
+        forwardings.values().any(|it| Arc::strong_count(it) > 1)
+    }
+
     fn traffic(&self) -> MutexGuard<'_, Traffic> {
-        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
+        self.traffic.lock()
     }
 }
 
@@ -204,6 +281,11 @@ impl Login {
             Self::Connecting | Self::Unsupported | Self::Ended => Ok(None),
         }
     }
+}
+
+fn if_available(forwarding: &Arc<Forwarding>) -> Option<Arc<Forwarding>> {
+    let is_full = Arc::strong_count(forwarding) > FORWARDED_CONNECTIONS;
+    (!is_full && !forwarding.is_refused()).then(|| Arc::clone(forwarding))
 }
 
 /// Runs the master process until it is idle.
@@ -298,8 +380,9 @@ async fn until_idle(master: &Arc<Master>) {
     loop {
         tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         master.reap_closing();
-        // Each connection holds a reference, and so does this task.
-        if Arc::strong_count(master) == 1 && master.traffic().is_idle(clock::instant()) {
+        // Each session holds a reference, and so does this task.
+        let is_used = Arc::strong_count(master) > 1 || master.has_forwarded_connections();
+        if !is_used && master.traffic().is_idle(clock::instant()) {
             return;
         }
     }
@@ -334,81 +417,9 @@ fn is_safe_socket_path(directory: &str) -> bool {
         && directory.chars().all(is_plain)
 }
 
-/// Tracks when a master was last used and whether it has stalled. Pure.
-#[derive(Debug, Clone, Copy)]
-struct Traffic {
-    dialled: Instant,
-    received: Option<Instant>,
-    silent_since: Option<Instant>,
-}
-
-impl Traffic {
-    const fn new(now: Instant) -> Self {
-        Self {
-            dialled: now,
-            received: None,
-            silent_since: None,
-        }
-    }
-
-    const fn dialled(&mut self, now: Instant) {
-        self.dialled = now;
-    }
-
-    const fn received(&mut self, now: Instant) {
-        self.received = Some(now);
-        self.silent_since = None;
-    }
-
-    fn closed_without_data(&mut self, opened: Instant) {
-        self.silent_since
-            .get_or_insert(opened.max(self.received.unwrap_or(opened)));
-    }
-
-    fn is_stuck(&self, now: Instant) -> bool {
-        self.silent_since
-            .is_some_and(|since| now.duration_since(since) >= STALL_TIMEOUT)
-    }
-
-    fn is_idle(&self, now: Instant) -> bool {
-        now.duration_since(self.dialled) >= IDLE_TIMEOUT
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Runs a script of `what@seconds`, and checks whether the login is stuck and idle at `at`. The time of
-    /// `unheard` is that at which the connection was opened.
-    fn check(script: &str, at: u64, is_stuck: bool, is_idle: bool) {
-        let start = clock::instant();
-        let after = |seconds| start + Duration::from_secs(seconds);
-        let mut traffic = Traffic::new(start);
-        for step in script.split_whitespace() {
-            let (what, at) = step.split_once('@').expect("what@seconds");
-            let now = after(at.parse().expect("seconds"));
-            match what {
-                "dial" => traffic.dialled(now),
-                "heard" => traffic.received(now),
-                "unheard" => traffic.closed_without_data(now),
-                other => panic!("no such step: {other}"),
-            }
-        }
-        let now = after(at);
-        assert_eq!(traffic.is_stuck(now), is_stuck, "{script}, stuck at {at}");
-        assert_eq!(traffic.is_idle(now), is_idle, "{script}, idle at {at}");
-    }
-
-    #[test]
-    fn master_is_stuck_when_no_connection_receives_data() {
-        check("dial@0 unheard@1", 5, false, false);
-        check("dial@0 unheard@1 unheard@5", 6, true, false);
-        check("dial@0 unheard@1 heard@5", 9, false, false);
-        check("dial@0 unheard@1 heard@5 unheard@6", 10, false, true);
-        check("dial@0 unheard@1 heard@5 unheard@6", 11, true, true);
-        check("dial@0 heard@5 unheard@1", 9, false, false);
-    }
 
     // Nothing is awaited, so no `ssh` process starts.
     #[tokio::test]
@@ -418,7 +429,7 @@ mod tests {
 
         let endpoint: Endpoint = "ssh://full.invalid".parse().expect("an endpoint");
         let logins = || {
-            let all = MASTERS.lock().expect("not poisoned");
+            let all = MASTERS.lock();
             let found = all.iter().find(|(target, _)| target.host == "full.invalid");
             found.map_or(0, |(_, masters)| masters.len())
         };
@@ -429,13 +440,6 @@ mod tests {
         drop(probe);
         let _request = dial.dial();
         assert_eq!(logins(), 2);
-    }
-
-    #[test]
-    fn master_is_idle_without_dials() {
-        check("dial@3", 12, false, false);
-        check("dial@3", 13, false, true);
-        check("", 10, false, true);
     }
 
     #[test]

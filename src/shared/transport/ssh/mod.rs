@@ -1,13 +1,15 @@
-//! The SSH transport. As in the docker CLI, each connection is an `ssh` process that runs `docker system dial-stdio`
-//! remotely. Connections are multiplexed over a shared login; see [`master`].
+//! The SSH transport. Connections share a login; see [`master`]. Each is either a *session*, which as in the docker CLI
+//! is an `ssh` process that runs `docker system dial-stdio` remotely, or goes through a [`forwarding`].
 //!
 //! **Invariant**: an `ssh` process exits with its remote command, or at the latest with its login. If it fails, its standard
 //! error becomes the connection's error.
 
+mod forwarding;
 mod host_check;
 mod master;
 pub(crate) mod process;
 mod throttle;
+mod traffic;
 
 use std::io;
 use std::pin::Pin;
@@ -20,6 +22,7 @@ use flotilla_runtime::clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
+use crate::ssh::forwarding::Located;
 use crate::ssh::host_check::SshHost;
 use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Master};
 use crate::ssh::process::{Ended, Process, Purpose};
@@ -34,6 +37,7 @@ pub(super) struct SshDial {
     target: SshTarget,
     /// The engine's socket on that host. `None` is the one that the docker CLI there uses without a context.
     engine: Option<String>,
+    located: Arc<Located>,
     host: Arc<SshHost>,
     connections_per_login: usize,
     /// How long a connection waits for its login. `None` leaves that to the login.
@@ -46,10 +50,43 @@ impl SshDial {
         Self {
             target,
             engine,
+            located: Arc::default(),
             host,
             connections_per_login: CONNECTIONS,
             login_timeout: None,
         }
+    }
+
+    /// Connects through a login that has a free session, or through a new one.
+    fn connect(&self, may_forward: bool) -> DialFuture {
+        // Start the login eagerly. It continues even if the future is dropped.
+        let master = Master::to(&self.target, self.connections_per_login);
+        let (engine, opened) = (self.engine.clone(), clock::instant());
+        let (login_timeout, located) = (self.login_timeout, Arc::clone(&self.located));
+        Box::pin(async move {
+            let login = master.socket(login_timeout).await?;
+            if let Some(login) = login.as_ref().filter(|_| may_forward)
+                && let Some(forwarding) = master.forwarding(login, &engine, &located)
+                && let Some(connection) = forwarding.connect().await?
+            {
+                return Ok(connection);
+            }
+            let purpose = Purpose::Connect {
+                login: login.as_deref(),
+                engine: engine.as_deref(),
+            };
+            let (process, stdin, stdout) = Process::start(master.target(), &purpose)?;
+            Ok(Box::new(SshConnection {
+                stdin: Some(stdin),
+                stdout,
+                state: ProcessState::Running(Box::new(process)),
+                opened,
+                received: false,
+                shares_login: login.is_some(),
+                master,
+                engine,
+            }) as Connection)
+        })
     }
 }
 
@@ -74,26 +111,15 @@ impl Dial for SshDial {
     }
 
     fn dial(&self) -> DialFuture {
-        // Start the login eagerly. It continues even if the future is dropped.
-        let master = Master::to(&self.target, self.connections_per_login);
-        let (engine, opened) = (self.engine.clone(), clock::instant());
-        let login_timeout = self.login_timeout;
+        let Some(forwarding) = Master::find_forwarding(&self.target, &self.engine) else {
+            return self.connect(true);
+        };
+        let dial = self.clone();
         Box::pin(async move {
-            let login = master.socket(login_timeout).await?;
-            let purpose = Purpose::Connect {
-                login: login.as_deref(),
-                engine: engine.as_deref(),
-            };
-            let (process, stdin, stdout) = Process::start(master.target(), &purpose)?;
-            Ok(Box::new(SshConnection {
-                stdin: Some(stdin),
-                stdout,
-                state: ProcessState::Running(Box::new(process)),
-                opened,
-                received: false,
-                shares_login: login.is_some(),
-                master,
-            }) as Connection)
+            match forwarding.connect().await? {
+                Some(connection) => Ok(connection),
+                None => dial.connect(false).await,
+            }
         })
     }
 }
@@ -108,6 +134,7 @@ struct SshConnection {
     received: bool,
     shares_login: bool,
     master: Arc<Master>,
+    engine: Option<String>,
 }
 
 /// The state of the process.
@@ -164,8 +191,10 @@ impl AsyncRead for SshConnection {
         if buf.filled().len() == before && buf.remaining() > 0 {
             return this.poll_end(cx);
         }
-        this.received = true;
         this.master.received();
+        if !std::mem::replace(&mut this.received, true) {
+            this.master.retry_forwarding(&this.engine);
+        }
         Poll::Ready(Ok(()))
     }
 }
