@@ -100,7 +100,8 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
     let transports = Transports::with_shared(Arc::new(ReplicatedTlsFiles {
         store: data.store.clone(),
         seal: Arc::clone(&data.seal),
-    }));
+    }))
+    .with_ssh_forwarding();
     let mut switch_images = config.read_switch_images()?;
     switch_images.extend(crate::switch_image::built_in_switch_images());
     let settings = view::Settings {

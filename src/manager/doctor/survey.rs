@@ -74,7 +74,10 @@ impl Survey {
     }
 
     async fn check(&self) -> io::Result<Report> {
-        let fleet = Fleet::new(Arc::new(Transports::default()), Tasks::new());
+        let fleet = Fleet::new(
+            Arc::new(Transports::default().with_ssh_forwarding()),
+            Tasks::new(),
+        );
         // Nothing is rescheduled here, so a slow host gets all the time that its steps have.
         fleet.set_node_timeout(probe::TIMEOUT);
         let mut subjects =

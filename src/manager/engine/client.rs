@@ -184,7 +184,7 @@ impl Client {
 
     /// Opens a connection outside the pools.
     async fn connect(&self, read_bytes: usize) -> Result<Dedicated, Error> {
-        let connection = self.dial().await?;
+        let connection = self.dialled(self.dial.dial().await)?;
         http1::Builder::new()
             .preserve_header_case(true)
             .title_case_headers(true)
@@ -346,9 +346,13 @@ impl Client {
         self.dial.probe_host().await
     }
 
-    /// Opens a raw connection to the engine.
+    /// Opens a raw connection to the engine, for any protocol.
     pub async fn dial(&self) -> Result<Connection, Error> {
-        self.dial.dial().await.map_err(|source| Error::Unreachable {
+        self.dialled(self.dial.dial_unused().await)
+    }
+
+    fn dialled(&self, result: std::io::Result<Connection>) -> Result<Connection, Error> {
+        result.map_err(|source| Error::Unreachable {
             node: self.node.clone(),
             source,
         })

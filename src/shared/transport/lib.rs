@@ -94,6 +94,11 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
     /// Opens a connection. Fails after the transport's own timeout.
     fn dial(&self) -> DialFuture;
 
+    /// Like [`Self::dial`], but no request has been sent on the connection. HTTP/2 must begin with the first byte.
+    fn dial_unused(&self) -> DialFuture {
+        self.dial()
+    }
+
     /// Returns a separate transport for health probes, if a burst of requests can delay new connections of this one.
     fn for_probes(&self) -> Option<Arc<dyn Dial>> {
         None
@@ -152,6 +157,7 @@ pub trait SharedFiles: fmt::Debug + Send + Sync + 'static {
 #[derive(Debug, Clone, Default)]
 pub struct Transports {
     shared: Option<Arc<dyn SharedFiles>>,
+    may_forward: bool,
 }
 
 impl Transports {
@@ -159,6 +165,17 @@ impl Transports {
     pub fn with_shared(shared: Arc<dyn SharedFiles>) -> Self {
         Self {
             shared: Some(shared),
+            may_forward: false,
+        }
+    }
+
+    /// Lets ssh forward sockets. That is only for engines: a manager identifies its client by the process on its socket,
+    /// which some ssh servers would run as root.
+    #[must_use]
+    pub fn with_ssh_forwarding(self) -> Self {
+        Self {
+            may_forward: true,
+            ..self
         }
     }
 }
@@ -212,9 +229,11 @@ impl DialFactory for Transports {
                 let shared = move || shared.as_ref()?.files_for(&endpoint);
                 Arc::new(tls::TlsDial::new(host.clone(), *port, dir.clone(), shared))
             }
-            Endpoint::Ssh { target, socket } => {
-                Arc::new(ssh::SshDial::new(target.clone(), socket.clone()))
-            }
+            Endpoint::Ssh { target, socket } => Arc::new(ssh::SshDial::new(
+                target.clone(),
+                socket.clone(),
+                self.may_forward,
+            )),
         }
     }
 }

@@ -64,6 +64,8 @@ fn is_relay(command: &str) -> bool {
         "sshd",
         "sshd-session",
         "ssh",
+        "dropbear",
+        "tailscaled",
         "socat",
         "nc",
         "ncat",

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 
 use crate::ssh::process::{Process, Purpose};
 use crate::ssh::traffic::Traffic;
-use crate::{Connection, advice, connect_local};
+use crate::{Connection, connect_local};
 
 /// Timeout for a new connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,10 +32,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The size limit of the response to a ping, and of a socket's address.
 const MAX_BYTES: usize = 4 << 10;
+/// A host that forbids forwarding says so within this time.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between attempts to connect to a local socket whose backlog is full.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(5);
+/// Connections per login. Each takes a file descriptor of `ssh` and one of sshd, which may have only 1,024.
+const MAX_CONNECTIONS: usize = 256;
 const USUAL_SOCKET: &str = "/var/run/docker.sock";
-
-/// The socket that the docker CLI on a host uses, once a login has found it out.
-pub(super) type Located = Mutex<Option<String>>;
 
 /// A socket on this machine that leads to an engine.
 #[derive(Debug)]
@@ -45,6 +48,8 @@ pub(super) struct Forwarding {
     login: Arc<Path>,
     traffic: Arc<Mutex<Traffic>>,
     state: watch::Sender<State>,
+    /// The connections that were given up since the last response. They stay open on the host while its engine hangs.
+    abandoned: AtomicUsize,
 }
 
 #[derive(Debug, Clone)]
@@ -67,6 +72,7 @@ impl Forwarding {
             login,
             traffic,
             state,
+            abandoned: AtomicUsize::new(0),
         }
     }
 
@@ -74,21 +80,27 @@ impl Forwarding {
         matches!(*self.state.borrow(), State::Refused)
     }
 
+    /// Returns another reference if a further connection may be opened.
+    pub(super) fn if_available(self: &Arc<Self>) -> Option<Arc<Self>> {
+        let used = Arc::strong_count(self) + self.abandoned.load(Ordering::Relaxed);
+        (used <= MAX_CONNECTIONS && !self.is_refused()).then(|| Arc::clone(self))
+    }
+
     /// Forwards a socket to `engine`, or else to the engine of the host's docker CLI.
-    pub(super) async fn set_up(&self, engine: Option<String>, located: &Located) {
+    pub(super) async fn set_up(&self, engine: Option<&str>) {
         let opening = async {
-            let known = engine.or_else(|| located.lock().clone());
-            if let Some(engine) = known {
-                return self.forward(&engine).await;
-            }
             // A host that refuses this needs its time for the sessions.
-            let usual = self.forward(USUAL_SOCKET).await?;
-            ping(&mut connect_local(&usual).await?).await?;
-            let engine = locate(&self.target, &self.login).await?;
-            *located.lock() = Some(engine.clone());
-            match engine == USUAL_SOCKET {
-                true => Ok(usual),
-                false => self.forward(&engine).await,
+            let likely = engine.unwrap_or(USUAL_SOCKET);
+            let socket = self.forward(likely).await?;
+            let trial = async { ping(&mut connect_patiently(&socket).await?).await };
+            tokio::time::timeout(REFUSAL_TIMEOUT, trial)
+                .await
+                .unwrap_or(Ok(()))?;
+            // This fails if the host forces a command, which must not be bypassed.
+            let actual = locate(&self.target, &self.login, engine).await?;
+            match actual == likely {
+                true => Ok(socket),
+                false => self.forward(&actual).await,
             }
         };
         let opened = tokio::time::timeout(SETUP_TIMEOUT, opening).await;
@@ -135,14 +147,18 @@ impl Forwarding {
             .map_err(|_| {
                 io::Error::new(
                     io::ErrorKind::TimedOut,
-                    advice::of_timeout(&self.target.host, TIMEOUT),
+                    format!(
+                        "the ssh login to {} works, but its engine has not responded within {}s",
+                        self.target,
+                        TIMEOUT.as_secs()
+                    ),
                 )
             })
     }
 
     async fn connect_to(self: &Arc<Self>, socket: &Path) -> io::Result<Connection> {
         let mut connection: Connection = Box::new(Forwarded {
-            stream: connect_local(socket).await?,
+            stream: connect_patiently(socket).await?,
             forwarding: Arc::clone(self),
             silent_since: Some(clock::instant()),
             end: None,
@@ -157,9 +173,17 @@ impl Forwarding {
         let socket = self
             .login
             .with_file_name(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
-        // Without a file of settings, the request has none of the user's own forwardings.
+        // Without a file of settings, the request has none of the user's own forwardings. If the login has just ended,
+        // the proxy command keeps `ssh` from connecting by itself.
         let status = tokio::process::Command::new("ssh")
-            .args(["-F", "/dev/null", "-O", "forward", "-S"])
+            .args([
+                "-F",
+                "/dev/null",
+                "-oProxyCommand=false",
+                "-O",
+                "forward",
+                "-S",
+            ])
             .arg(&*self.login)
             .arg(format!("-L{}:{engine}", socket.display()))
             .arg("login")
@@ -176,9 +200,20 @@ impl Forwarding {
     }
 }
 
+/// Connects to a socket of `ssh`, and waits while its backlog is full.
+async fn connect_patiently(socket: &Path) -> io::Result<Connection> {
+    loop {
+        match connect_local(socket).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            connected => return connected,
+        }
+        tokio::time::sleep(BACKLOG_INTERVAL).await;
+    }
+}
+
 /// Returns the socket that the docker CLI on the host uses.
-async fn locate(target: &SshTarget, login: &Path) -> io::Result<String> {
-    let (mut process, stdin, stdout) = Process::start(target, &Purpose::Locate(login))?;
+async fn locate(target: &SshTarget, login: &Path, engine: Option<&str>) -> io::Result<String> {
+    let (mut process, stdin, stdout) = Process::start(target, &Purpose::Locate { login, engine })?;
     drop(stdin);
     let mut output = String::new();
     let mut stdout = stdout.take(MAX_BYTES as u64);
@@ -234,10 +269,13 @@ impl Forwarded {
         let check = self.end.get_or_insert_with(|| {
             Box::pin(async move {
                 // A running login greets each client of its control socket.
-                let greeting = async { connect_local(&login).await?.read_u8().await };
-                let greeted = tokio::time::timeout(TIMEOUT, greeting).await;
-                greeted.ok().and_then(Result::ok).map(drop).ok_or_else(|| {
-                    io::Error::new(io::ErrorKind::ConnectionAborted, "the ssh login has ended")
+                let greeting = async { connect_patiently(&login).await?.read_u8().await };
+                let greeted = tokio::time::timeout(TIMEOUT, greeting).await?;
+                greeted.map(drop).map_err(|error| {
+                    io::Error::new(
+                        io::ErrorKind::ConnectionAborted,
+                        format!("the ssh login is lost: {error}"),
+                    )
                 })
             })
         });
@@ -259,6 +297,7 @@ impl AsyncRead for Forwarded {
             ready!(self.poll_end(cx))?;
         }
         self.silent_since = None;
+        self.forwarding.abandoned.store(0, Ordering::Relaxed);
         self.forwarding.traffic.lock().received(clock::instant());
         Poll::Ready(Ok(()))
     }
@@ -285,6 +324,7 @@ impl AsyncWrite for Forwarded {
 impl Drop for Forwarded {
     fn drop(&mut self) {
         if let Some(opened) = self.silent_since {
+            self.forwarding.abandoned.fetch_add(1, Ordering::Relaxed);
             self.forwarding.traffic.lock().closed_without_data(opened);
         }
     }

@@ -25,7 +25,7 @@ use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::Notify;
 
 use crate::advice;
-use crate::ssh::forwarding::{Forwarding, Located};
+use crate::ssh::forwarding::Forwarding;
 use crate::ssh::process::{Ended, Process, Purpose};
 use crate::ssh::throttle::Throttle;
 use crate::ssh::traffic::Traffic;
@@ -43,8 +43,6 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const CONNECTIONS: usize = 8;
 /// The last connection is reserved for the health probe, which has no time to wait for an additional login.
 pub(super) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
-/// Forwarded connections per login. Each takes a file descriptor of `ssh` and one of sshd, which may have only 1,024.
-const FORWARDED_CONNECTIONS: usize = 256;
 /// The interval between echoes while the host is being checked.
 const ECHO_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of echoes after a check. They last until the next one.
@@ -140,7 +138,7 @@ impl Master {
                 .forwardings
                 .lock()
                 .get(engine)
-                .and_then(if_available)?;
+                .and_then(Forwarding::if_available)?;
             master.traffic().dialled(now);
             Some(forwarding)
         })
@@ -151,7 +149,6 @@ impl Master {
         self: &Arc<Self>,
         login: &Arc<Path>,
         engine: &Option<String>,
-        located: &Arc<Located>,
     ) -> Option<Arc<Forwarding>> {
         let start = || {
             let traffic = Arc::clone(&self.traffic);
@@ -161,23 +158,22 @@ impl Master {
                 traffic,
             ));
             let (master, forwarding) = (Arc::clone(self), Arc::clone(&new));
-            let (engine, located) = (engine.clone(), Arc::clone(located));
+            let engine = engine.clone();
             spawn_detached(
                 tracing::debug_span!("ssh", host = self.target.host),
                 async move {
-                    forwarding.set_up(engine, &located).await;
-                    // Until here the setup counts as a session, since it may need one.
+                    forwarding.set_up(engine.as_deref()).await;
+                    // Until here the setup counts as a session, since it needs one.
                     drop(master);
                 },
             );
             new
         };
-        if_available(
-            self.forwardings
-                .lock()
-                .entry(engine.clone())
-                .or_insert_with(start),
-        )
+        let mut forwardings = self.forwardings.lock();
+        forwardings
+            .entry(engine.clone())
+            .or_insert_with(start)
+            .if_available()
     }
 
     /// Lets a refused forwarding be tried once more, because a session has shown that the engine now runs.
@@ -281,11 +277,6 @@ impl Login {
             Self::Connecting | Self::Unsupported | Self::Ended => Ok(None),
         }
     }
-}
-
-fn if_available(forwarding: &Arc<Forwarding>) -> Option<Arc<Forwarding>> {
-    let is_full = Arc::strong_count(forwarding) > FORWARDED_CONNECTIONS;
-    (!is_full && !forwarding.is_refused()).then(|| Arc::clone(forwarding))
 }
 
 /// Runs the master process until it is idle.

@@ -22,7 +22,6 @@ use flotilla_runtime::clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
-use crate::ssh::forwarding::Located;
 use crate::ssh::host_check::SshHost;
 use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Master};
 use crate::ssh::process::{Ended, Process, Purpose};
@@ -37,7 +36,7 @@ pub(super) struct SshDial {
     target: SshTarget,
     /// The engine's socket on that host. `None` is the one that the docker CLI there uses without a context.
     engine: Option<String>,
-    located: Arc<Located>,
+    may_forward: bool,
     host: Arc<SshHost>,
     connections_per_login: usize,
     /// How long a connection waits for its login. `None` leaves that to the login.
@@ -45,12 +44,12 @@ pub(super) struct SshDial {
 }
 
 impl SshDial {
-    pub(super) fn new(target: SshTarget, engine: Option<String>) -> Self {
+    pub(super) fn new(target: SshTarget, engine: Option<String>, may_forward: bool) -> Self {
         let host = Arc::new(SshHost::new(target.clone()));
         Self {
             target,
             engine,
-            located: Arc::default(),
+            may_forward,
             host,
             connections_per_login: CONNECTIONS,
             login_timeout: None,
@@ -62,11 +61,11 @@ impl SshDial {
         // Start the login eagerly. It continues even if the future is dropped.
         let master = Master::to(&self.target, self.connections_per_login);
         let (engine, opened) = (self.engine.clone(), clock::instant());
-        let (login_timeout, located) = (self.login_timeout, Arc::clone(&self.located));
+        let login_timeout = self.login_timeout;
         Box::pin(async move {
             let login = master.socket(login_timeout).await?;
             if let Some(login) = login.as_ref().filter(|_| may_forward)
-                && let Some(forwarding) = master.forwarding(login, &engine, &located)
+                && let Some(forwarding) = master.forwarding(login, &engine)
                 && let Some(connection) = forwarding.connect().await?
             {
                 return Ok(connection);
@@ -110,7 +109,14 @@ impl Dial for SshDial {
         }))
     }
 
+    fn dial_unused(&self) -> DialFuture {
+        self.connect(false)
+    }
+
     fn dial(&self) -> DialFuture {
+        if !self.may_forward {
+            return self.connect(false);
+        }
         let Some(forwarding) = Master::find_forwarding(&self.target, &self.engine) else {
             return self.connect(true);
         };

@@ -34,8 +34,11 @@ pub(crate) enum Purpose<'a> {
     LogIn(&'a Path),
     /// Runs a command that does nothing, through the login with this socket if there is one.
     Check(Option<&'a Path>),
-    /// Prints the address of the engine that the docker CLI uses without a context.
-    Locate(&'a Path),
+    /// Prints the address of the engine that [`Self::Connect`] would reach.
+    Locate {
+        login: &'a Path,
+        engine: Option<&'a str>,
+    },
     /// Connects to the engine.
     Connect {
         /// The socket of the login to use. Without it, or if that login is gone, the process logs in by itself.
@@ -49,7 +52,7 @@ impl Purpose<'_> {
     fn options(&self) -> Vec<String> {
         let (master, path) = match self {
             Self::LogIn(path) => ("yes", Some(path)),
-            Self::Locate(login) => ("no", Some(login)),
+            Self::Locate { login, .. } => ("no", Some(login)),
             Self::Check(login) | Self::Connect { login, .. } => ("no", login.as_ref()),
         };
         let path = path.map_or_else(|| "none".to_owned(), |path| path.display().to_string());
@@ -65,16 +68,21 @@ impl Purpose<'_> {
             // `cat` runs until its input closes, however the manager exits.
             Self::LogIn(_) => "cat".to_owned(),
             Self::Check(_) => "true".to_owned(),
-            Self::Locate(_) => "/usr/bin/env DOCKER_CONTEXT=default docker context inspect default --format '{{.Endpoints.docker.Host}}'".to_owned(),
-            // The user's docker context may point anywhere, even at this cluster, and may change at any time.
-            Self::Connect { engine: None, .. } => {
-                "/usr/bin/env DOCKER_CONTEXT=default docker system dial-stdio".to_owned()
-            }
-            Self::Connect {
-                engine: Some(socket),
-                ..
-            } => format!("docker --host=unix://{socket} system dial-stdio"),
+            Self::Locate { engine, .. } => docker(
+                *engine,
+                "context inspect default --format '{{.Endpoints.docker.Host}}'",
+            ),
+            Self::Connect { engine, .. } => docker(*engine, "system dial-stdio"),
         }
+    }
+}
+
+/// Returns a command of the docker CLI for the engine with this socket.
+fn docker(engine: Option<&str>, arguments: &str) -> String {
+    match engine {
+        // The user's docker context may point anywhere, even at this cluster, and may change at any time.
+        None => format!("/usr/bin/env DOCKER_CONTEXT=default docker {arguments}"),
+        Some(socket) => format!("docker --host=unix://{socket} {arguments}"),
     }
 }
 
