@@ -25,6 +25,9 @@ pub(crate) fn suite() -> Suite {
         case("the_local_engine_gets_an_address", local_engine),
         case("a_late_ping_over_slow_ssh_is_no_loss", late_ping),
         case("a_starting_manager_waits_for_slow_ssh", slow_start),
+        case("forwarded_connections_start_no_command", forwarding),
+        case("forwarding_follows_the_hosts_docker_host", other_engine),
+        case("forwarding_bypasses_no_forced_command", forced_command),
         case("switches_are_queried_over_slow_ssh", slow_queries),
         case("a_hung_engine_is_checked_over_its_login", hung_engine),
         case("a_tripped_ssh_limit_recovers", ssh_limit),
@@ -213,6 +216,61 @@ fn slow_start(lab: &Lab) -> Result<()> {
     cluster.wait_until_ready(1)?;
     let log = cluster.manager.log();
     ensure!(!log.contains("cannot be reached"), "{log}");
+    Ok(())
+}
+
+fn forwarding(lab: &Lab) -> Result<()> {
+    let host = lab.host(0);
+    let _counter = host.set_shell_script("echo >>/root/commands")?;
+    let cluster = over_ssh(lab, host.ssh(), &[])?;
+    let commands = || host.shell("wc -l </root/commands");
+    cluster.ok("run -d --stop-signal KILL --name web busybox sleep 600")?;
+    wait::until_true("connections without a command", TIMEOUT, || {
+        let before = commands()?;
+        cluster.assert_output("run --rm busybox echo hi", "hi")?;
+        cluster.assert_output("exec web echo hi", "hi")?;
+        Ok(commands()? == before)
+    })?;
+    let logins = lab.ssh()?.count_logins();
+    let run = || cluster.assert_output("exec web sh -c 'sleep 3; echo hi'", "hi");
+    std::thread::scope(|scope| {
+        let all = Vec::from_iter((0..24).map(|_| scope.spawn(run)));
+        all.into_iter()
+            .try_for_each(|it| it.join().expect("no panic"))
+    })?;
+    ensure!(
+        lab.ssh()?.count_logins() <= logins,
+        "more logins were needed"
+    );
+    Ok(())
+}
+
+/// The user's shell names another engine than the one at the usual socket.
+fn other_engine(lab: &Lab) -> Result<()> {
+    let (host, other) = (lab.host(0), lab.host(1));
+    let _other = host.set_shell_script(&format!("export DOCKER_HOST={}", other.tcp()))?;
+    reaches_only(&over_ssh(lab, host.ssh(), &[])?, other)
+}
+
+/// The endpoint names the host's own socket, and the administrator's command leads elsewhere.
+fn forced_command(lab: &Lab) -> Result<()> {
+    let (host, other) = (lab.host(0), lab.host(1));
+    let _forced = host.restrict_key(&format!(
+        "command=\"docker -H {} system dial-stdio\"",
+        other.tcp()
+    ))?;
+    let engine = format!("{}/var/run/docker.sock", host.ssh());
+    reaches_only(&over_ssh(lab, engine, &[])?, other)
+}
+
+fn reaches_only(cluster: &Cluster, other: &Host) -> Result<()> {
+    cluster.ok("run -d --stop-signal KILL --name web busybox sleep 600")?;
+    // Each needs a new connection.
+    for _ in 0..10 {
+        cluster.assert_output("exec web echo hi", "hi")?;
+    }
+    let found = other.ps(&["-q", "-f", "name=web"])?;
+    ensure!(!found.is_empty(), "the container is on the wrong engine");
     Ok(())
 }
 

@@ -54,6 +54,10 @@ pub(crate) fn suite() -> Suite {
 fn cases() -> Vec<Case> {
     vec![
         case("all_operations_work_over_every_transport", all_of_it),
+        case("all_operations_work_without_ssh_forwarding", |lab| {
+            let _sessions_only = lab.host(SSH).forbid_forwarding()?;
+            all_of_it(lab)
+        }),
         case(
             "the_quick_start_of_the_readme_works",
             quick_start::works_as_written,
@@ -70,7 +74,11 @@ fn cases() -> Vec<Case> {
         case("a_restarted_engine_is_reconnected", restarts),
         case("a_killed_login_is_reopened", login_killed),
         case("a_hung_login_is_abandoned", login_hangs),
-        case("a_killed_manager_leaves_no_ssh", manager_killed),
+        case("a_killed_manager_leaves_no_ssh", |lab| kill_manager(lab, 1)),
+        case("a_killed_manager_leaves_no_ssh_session", |lab| {
+            let _sessions_only = lab.host(SSH).forbid_forwarding()?;
+            kill_manager(lab, 2)
+        }),
         case("a_manager_elsewhere_is_reached_by_a_context", by_context),
         case("an_account_has_its_users_role_over_ssh", users::sign_in),
         case("connection_errors_include_advice", failures),
@@ -200,6 +208,13 @@ fn ends(lab: &Lab) -> Result<()> {
     })
 }
 
+/// Waits until the manager has no zombies. A login looks for those of its closed sessions every two seconds.
+fn reaps(cluster: &Cluster) -> Result<()> {
+    wait::until_true("ended ssh to be waited for", WAIT_TIMEOUT, || {
+        Ok(cluster.manager.zombies() == 0)
+    })
+}
+
 /// Runs `count` commands in a container at the same time, each for `seconds`.
 fn exec_at_once(cluster: &Cluster, name: &str, count: usize, seconds: u32) -> Result<()> {
     let line = format!("exec {name} sh -c 'sleep {seconds}; echo hi'");
@@ -214,21 +229,20 @@ fn exec_at_once(cluster: &Cluster, name: &str, count: usize, seconds: u32) -> Re
 
 fn many_at_once(lab: &Lab) -> Result<()> {
     const MANY: usize = 24;
+    let _sessions_only = lab.host(SSH).forbid_forwarding()?;
     let mut cluster = cluster(lab)?;
     let names = one_each(lab, &cluster)?;
     exec_at_once(&cluster, &names[SSH], MANY, 1)?;
     // Idle connections stay open for a while, so there are more of them than commands.
     let logins = lab.ssh()?.count_logins();
     ensure!(logins <= MANY / 2, "{logins} logins");
-    ensure!(
-        cluster.manager.zombies() == 0,
-        "ended ssh was not waited for"
-    );
+    reaps(&cluster)?;
     cluster.manager.stop()?;
     ends(lab)
 }
 
 fn slow_login(lab: &Lab) -> Result<()> {
+    let _sessions_only = lab.host(SSH).forbid_forwarding()?;
     let (address, ssh) = (lab.host(SSH).address(), lab.ssh()?);
     ssh.put_settings(&format!("Host slow\n  HostName {address}"))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
@@ -254,6 +268,7 @@ fn slow_first_login(lab: &Lab) -> Result<()> {
 }
 
 fn slow_connections(lab: &Lab) -> Result<()> {
+    let _sessions_only = lab.host(SSH).forbid_forwarding()?;
     let (host, ssh) = (lab.host(SSH), lab.ssh()?);
     ssh.put_settings(&format!("Host busy\n  HostName {}", host.address()))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://busy".to_owned()])?, 1)?;
@@ -290,11 +305,7 @@ fn restarts(lab: &Lab) -> Result<()> {
         cluster.ok(&format!("start {name}"))?;
         cluster.assert_output(&format!("exec {name} echo back"), "back")?;
     }
-    ensure!(
-        cluster.manager.zombies() == 0,
-        "ended ssh was not waited for"
-    );
-    Ok(())
+    reaps(&cluster)
 }
 
 fn login_killed(lab: &Lab) -> Result<()> {
@@ -329,12 +340,13 @@ fn login_hangs(lab: &Lab) -> Result<()> {
     ends(lab)
 }
 
-fn manager_killed(lab: &Lab) -> Result<()> {
+/// Kills a manager that streams logs and has at least this many `ssh` processes.
+fn kill_manager(lab: &Lab, processes: usize) -> Result<()> {
     let mut cluster = cluster(lab)?;
     let name = &one_each(lab, &cluster)?[SSH];
     let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
     logs.expect("begun", WAIT_TIMEOUT)?;
-    ensure!(lab.ssh()?.count() > 1, "there is no ssh");
+    ensure!(lab.ssh()?.count() >= processes, "there is no ssh");
     cluster.manager.kill()?;
     ends(lab)
 }
