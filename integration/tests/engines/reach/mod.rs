@@ -73,6 +73,10 @@ fn cases() -> Vec<Case> {
         ),
         case("a_restarted_engine_is_reconnected", restarts),
         case("a_killed_login_is_reopened", login_killed),
+        case("a_killed_login_with_sessions_is_reopened", |lab| {
+            let _sessions_only = lab.host(SSH).forbid_forwarding()?;
+            login_killed(lab)
+        }),
         case("a_hung_login_is_abandoned", login_hangs),
         case("a_killed_manager_leaves_no_ssh", |lab| kill_manager(lab, 1)),
         case("a_killed_manager_leaves_no_ssh_session", |lab| {
@@ -162,6 +166,10 @@ fn all_of_it(lab: &Lab) -> Result<()> {
     for name in &names {
         cluster.assert_output(&format!("exec {name} echo hi"), "hi")?;
         cluster.ends_with(&format!("exec {name} sh -c 'exit 7'"), 7)?;
+        // Input that is never read does not make the command fail.
+        cluster
+            .run_with(&format!("exec -i {name} head -c 1"), &bytes)?
+            .ok()?;
         let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
         logs.expect("begun", WAIT_TIMEOUT)?;
         assert_echoes(
@@ -313,9 +321,12 @@ fn login_killed(lab: &Lab) -> Result<()> {
     let name = &one_each(lab, &cluster)?[SSH];
     let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
     logs.expect("begun", WAIT_TIMEOUT)?;
+    let exec = cluster.on_terminal(&format!("exec {name} sh -c 'echo begun; sleep 600'"))?;
+    exec.expect("begun", WAIT_TIMEOUT)?;
     lab.ssh()?.kill_logins()?;
     logs.finish(WAIT_TIMEOUT)
         .context("a stream whose login ended")?;
+    exec.expect("may be incomplete", WAIT_TIMEOUT)?;
     wait::until_true("an answer", WAIT_TIMEOUT, || {
         cluster.assert_output(&format!("exec {name} echo back"), "back")?;
         Ok(true)

@@ -17,6 +17,7 @@ use crate::docker::containers::with_client_reference;
 use crate::docker::validation;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
+use crate::forward::splice::Interruption;
 use crate::forward::{forward, splice, with_query};
 
 /// Maximum number of cached exec instances. Older ones are looked up on the engines.
@@ -30,14 +31,18 @@ pub(crate) struct Execs(Mutex<ExecCache>);
 
 #[derive(Debug, Default)]
 struct ExecCache {
-    nodes: HashMap<String, NodeId>,
+    nodes: HashMap<String, (NodeId, Interruption)>,
     order: VecDeque<String>,
 }
 
 impl Execs {
     fn insert(&self, id: String, node: NodeId) {
         let mut cache = self.lock();
-        if cache.nodes.insert(id.clone(), node).is_none() {
+        if cache
+            .nodes
+            .insert(id.clone(), (node, Interruption::default()))
+            .is_none()
+        {
             cache.order.push_back(id);
         }
         if cache.order.len() > CACHE_SIZE
@@ -48,7 +53,12 @@ impl Execs {
     }
 
     fn node(&self, id: &str) -> Option<NodeId> {
-        self.lock().nodes.get(id).copied()
+        self.lock().nodes.get(id).map(|(node, _)| *node)
+    }
+
+    /// Returns the record of whether an instance's stream has broken.
+    pub(crate) fn interruption(&self, id: &str) -> Option<Interruption> {
+        self.lock().nodes.get(id).map(|(_, it)| it.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, ExecCache> {
@@ -76,9 +86,19 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         exchange.route.operation.target(&[&id]),
         exchange.raw_query(),
     );
+    let interruption = proxy.execs.interruption(&id);
     if exchange.route.operation == Operation::ExecStart && splice::wants_upgrade(exchange.headers())
     {
-        return splice::upgrade(&host, &target, exchange, proxy.open.enter()).await;
+        return splice::upgrade(&host, &target, exchange, proxy.open.enter(), interruption).await;
+    }
+    // The docker CLI takes the end of the stream for the end of the command, and a missing exit code for 0.
+    if exchange.route.operation == Operation::ExecInspect
+        && interruption.is_some_and(|it| it.take())
+    {
+        return Err(ApiError::unavailable(format!(
+            "the connection to node {} broke: the command may still be running, and its input and output may be incomplete",
+            host.info.name
+        )));
     }
     forward(&host, &target, exchange).await
 }

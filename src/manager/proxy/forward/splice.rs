@@ -4,6 +4,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
@@ -25,6 +26,17 @@ use crate::forward::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 /// Size of the buffer of each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// Records that the connection to an engine broke. A raw stream has no way to tell its client so.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Interruption(Arc<AtomicBool>);
+
+impl Interruption {
+    /// Returns true once after an interruption.
+    pub(crate) fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
 /// Returns true if the client requests an upgrade.
 pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(UPGRADE)
@@ -37,6 +49,7 @@ pub(crate) async fn upgrade(
     target: &str,
     mut exchange: Exchange,
     guard: impl Send + 'static,
+    interruption: Option<Interruption>,
 ) -> Outcome {
     let client_side = hyper::upgrade::on(&mut exchange.request);
     let response = send(host, target, exchange).await.map_err(from_engine);
@@ -44,7 +57,13 @@ pub(crate) async fn upgrade(
     let response = response.inspect_err(|error| {
         tracing::warn!(error = error.message, "cannot open a stream to the engine");
     })?;
-    Ok(hijack_connection(host, response, client_side, guard))
+    Ok(hijack_connection(
+        host,
+        response,
+        client_side,
+        guard,
+        interruption,
+    ))
 }
 
 /// Sends a request that may be upgraded, and returns the engine's response.
@@ -73,13 +92,14 @@ pub(crate) fn hijack_connection(
     response: Response<Incoming>,
     client_side: OnUpgrade,
     guard: impl Send + 'static,
+    interruption: Option<Interruption>,
 ) -> Reply {
     let (span, host) = (
         tracing::debug_span!("splice", node = %host.info.name),
         Arc::clone(host),
     );
     let lost = async move { host.lost().await.to_string() };
-    hijack_until(lost, span, response, client_side, guard)
+    hijack_until(lost, span, response, client_side, guard, interruption)
 }
 
 /// Like [`hijack_connection`], for any engine. The connections are closed when `lost` returns its reason.
@@ -89,6 +109,7 @@ pub(crate) fn hijack_until(
     mut response: Response<Incoming>,
     client_side: OnUpgrade,
     guard: impl Send + 'static,
+    interruption: Option<Interruption>,
 ) -> Reply {
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let mut reply = response.map(|body| body.map_err(Into::into).boxed_unsync());
@@ -104,7 +125,13 @@ pub(crate) fn hijack_until(
                 return tracing::debug!(%error, "a connection did not switch protocols");
             }
         };
-        join_until(lost, TokioIo::new(client), TokioIo::new(engine)).await;
+        join_until(
+            lost,
+            TokioIo::new(client),
+            TokioIo::new(engine),
+            interruption,
+        )
+        .await;
     });
     let mut reply = Response::new(empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -118,32 +145,60 @@ pub(crate) fn hijack_until(
 
 /// Joins two streams until both directions have ended or the node is lost. If the engine stops reading, only that
 /// direction ends: its remaining output still reaches the client.
-pub(crate) async fn join<A, B>(host: &Host, client: A, engine: B)
-where
+pub(crate) async fn join<A, B>(
+    host: &Host,
+    client: A,
+    engine: B,
+    interruption: Option<Interruption>,
+) where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    join_until(async { host.lost().await.to_string() }, client, engine).await;
+    join_until(
+        async { host.lost().await.to_string() },
+        client,
+        engine,
+        interruption,
+    )
+    .await;
 }
 
-async fn join_until<A, B>(lost: impl Future<Output = String>, client: A, engine: B)
-where
+async fn join_until<A, B>(
+    lost: impl Future<Output = String>,
+    client: A,
+    engine: B,
+    interruption: Option<Interruption>,
+) where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_engine, mut to_engine) = tokio::io::split(engine);
+    let has_input = AtomicBool::new(false);
     let up = async {
-        let copied = copy(&mut from_client, &mut to_engine).await;
+        let on_data = || has_input.store(true, Ordering::Relaxed);
+        let copied = copy(&mut from_client, &mut to_engine, on_data).await;
         match copied {
             Ok(()) | Err(Broken::Write(_)) => Ok(()),
             Err(Broken::Read(error)) => Err(error),
         }
     };
     let down = async {
-        match copy(&mut from_engine, &mut to_client).await {
+        match copy(&mut from_engine, &mut to_client, || ()).await {
             Ok(()) => Ok(()),
-            Err(Broken::Read(error) | Broken::Write(error)) => Err(error),
+            Err(Broken::Write(error)) => Err(error),
+            Err(Broken::Read(error)) => {
+                // An engine also resets the connection if a process ends without having read all its input.
+                let may_be_complete = has_input.load(Ordering::Relaxed)
+                    && !matches!(
+                        error.kind(),
+                        io::ErrorKind::ConnectionAborted | io::ErrorKind::TimedOut
+                    );
+                if let Some(interruption) = interruption.filter(|_| !may_be_complete) {
+                    interruption.0.store(true, Ordering::Relaxed);
+                }
+                Err(error)
+            }
         }
     };
     let copied = tokio::select! {
@@ -163,7 +218,7 @@ enum Broken {
 }
 
 /// Copies until the reading side ends, then ends the writing side.
-async fn copy<R, W>(from: &mut R, to: &mut W) -> Result<(), Broken>
+async fn copy<R, W>(from: &mut R, to: &mut W, on_data: impl Fn()) -> Result<(), Broken>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -175,6 +230,7 @@ where
         if from.read_buf(&mut buffer).await.map_err(Broken::Read)? == 0 {
             return to.shutdown().await.map_err(Broken::Write);
         }
+        on_data();
         to.write_all(&buffer).await.map_err(Broken::Write)?;
         to.flush().await.map_err(Broken::Write)?;
     }

@@ -77,7 +77,7 @@ pub(crate) async fn dispatch(
         O::Info | O::Version | O::NetworkList => amended(proxy, &host, target, exchange).await,
         O::Events => merged_events(proxy, &host, &target, exchange).await,
         _ if splice::wants_upgrade(exchange.headers()) => {
-            splice::upgrade(&host, &target, exchange, proxy.open.enter()).await
+            splice::upgrade(&host, &target, exchange, proxy.open.enter(), None).await
         }
         _ => forward(&host, &target, exchange).await,
     };

@@ -112,7 +112,7 @@ async fn splice_client(proxy: Arc<Proxy>, host: Arc<Host>, client: UnixStream) {
         return;
     };
     match host.dial().await {
-        Ok(engine) => splice::join(&host, client, engine).await,
+        Ok(engine) => splice::join(&host, client, engine, None).await,
         Err(error) => {
             raw_hijack::reject_client(client, &from_engine(error), &proxy.identity()).await;
         }

@@ -98,7 +98,13 @@ pub(crate) async fn hijack_connection(
         .first
         .slice(hijack.head_bytes + hijack.body_bytes..);
     if engine.write_all(&request).await.is_ok() {
-        splice::join(&host, connection, &mut engine).await;
+        splice::join(
+            &host,
+            connection,
+            &mut engine,
+            proxy.execs.interruption(&id),
+        )
+        .await;
     }
     HijackOutcome::Done
 }

@@ -292,7 +292,11 @@ impl AsyncRead for Forwarded {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
+            // `ssh` has closed the socket without reading all of it. Its output is complete, unless the login is lost.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
+            read => read?,
+        }
         if buf.filled().len() == before && buf.remaining() > 0 {
             ready!(self.poll_end(cx))?;
         }

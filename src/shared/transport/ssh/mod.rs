@@ -174,6 +174,10 @@ impl SshConnection {
             self.master.received();
         }
         Poll::Ready(match ended {
+            Some(ended) if self.received && !ended.had_logged_in() => {
+                let message = ended.error(self.master.target()).to_string();
+                Err(io::Error::new(io::ErrorKind::ConnectionAborted, message))
+            }
             Some(ended) if !ended.is_success() => Err(ended.error(self.master.target())),
             Some(_) | None => Ok(()),
         })

@@ -138,7 +138,7 @@ async fn forward(
     let (lost, span) = (std::future::pending(), tracing::debug_span!("team builder"));
     // An ssh login lasts only as long as its contact.
     let (login, guard) = (Arc::clone(builder), (Arc::clone(builder), guard));
-    let reply = splice::hijack_until(lost, span, response, client_side, guard);
+    let reply = splice::hijack_until(lost, span, response, client_side, guard, None);
     Ok(reply.map(|body| delay_end(body, std::future::ready(()), login).boxed_unsync()))
 }
 

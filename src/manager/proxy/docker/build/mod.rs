@@ -68,6 +68,7 @@ async fn dial(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                     response,
                     client_side,
                     connection,
+                    None,
                 ));
             }
             Err(error) => error,

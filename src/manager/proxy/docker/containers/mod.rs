@@ -114,7 +114,7 @@ async fn attach(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (id, reference) = (container.id.to_string(), exchange.name().to_owned());
     let path = exchange.route.operation.target(&[&id]);
     let target = with_query(path, exchange.raw_query());
-    let reply = splice::upgrade(&host, &target, exchange, proxy.open.enter()).await?;
+    let reply = splice::upgrade(&host, &target, exchange, proxy.open.enter(), None).await?;
     if !reply.status().is_client_error() {
         return Ok(reply);
     }
