@@ -36,6 +36,10 @@ pub(crate) fn suite() -> Suite {
             removal::by_force,
         ),
         case(
+            "a_returned_node_is_cleaned_by_a_second_removal",
+            removal::after_a_return,
+        ),
+        case(
             "files_are_listed_and_removed_by_project",
             removal::of_projects,
         ),

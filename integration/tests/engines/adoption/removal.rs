@@ -118,6 +118,27 @@ pub(super) fn by_force(lab: &Lab) -> Result<()> {
     removed.ok().map(drop)
 }
 
+/// Follows the advice for a node that was removed while its engine hung.
+pub(super) fn after_a_return(lab: &Lab) -> Result<()> {
+    let (cluster, host) = (swarm(lab)?, lab.host(1));
+    start_services(&cluster)?;
+    // It ignores SIGTERM, so its stop takes longer than `node add` waits.
+    cluster.ok("service create -d --no-resolve-image --name slow --mode global --network front busybox sleep 600")?;
+    runs(&cluster, "slow", "3/3")?;
+    host.hang()?;
+    cluster.wait_until_ready(2)?;
+    let removed = cluster.flotilla("node rm --force host2")?;
+    host.resume()?;
+    contains(&removed.stderr, "add the node and remove it again")?;
+    cluster
+        .flotilla(&format!("node add {}", host.tcp()))?
+        .ok()?;
+    cluster.flotilla("node rm --force host2")?.ok()?;
+    let left = leftovers(host)?;
+    ensure!(left.is_empty(), "{left}");
+    Ok(())
+}
+
 pub(super) fn of_projects(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let (shop, _blog) = (

@@ -30,7 +30,7 @@ use crate::{Error, Manager};
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the node of a volume that is about to lose its standby.
 const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a removal waits for the tasks that a drain is stopping.
+/// How long a removal waits for the tasks that a drain or a join is stopping.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a task may take to stop. Other changes of nodes wait meanwhile.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,6 +46,11 @@ impl Manager {
             let core = &self.core;
             self.check_volumes(node).await?;
             let host = core.fleet.host(&node).filter(|host| host.is_up());
+            if host.is_some() {
+                // A node that has just been added again is still removing its former tasks.
+                let has_joined = core.until_state(|it| it.node(node).is_none_or(|it| it.was_ready));
+                let _ = tokio::time::timeout(STOPPING_TIMEOUT, has_joined).await;
+            }
             if host.is_some() && !force {
                 let are_stopping =
                     |it: &Cluster| has_no_live_work(it, node) && !has_only_ended_tasks(it, node);
