@@ -92,8 +92,9 @@ pub(super) fn with_failures(lab: &Lab) -> Result<()> {
                 .count(),
         )
     };
+    // Its tasks ignore the signal, so they still run during the rolls after its removal.
     cluster.ok(&format!(
-        "{CREATE} --name big --replicas 3 --reserve-memory 400m busybox sleep 600"
+        "{CREATE} --name big --stop-signal TERM --replicas 3 --reserve-memory 400m busybox sleep 600"
     ))?;
     runs(&cluster, "big", "3/3")?;
     let refused = roll(lab, &cluster, "-- touch /run/patched")?.error_text()?;
@@ -133,6 +134,12 @@ pub(super) fn with_failures(lab: &Lab) -> Result<()> {
             contains(&failed, words)?;
         }
         ensure!(marked()? == 2);
+    }
+    for (line, why) in [
+        ("host2 --timeout 3s -- sleep 5", "may still be running"),
+        ("host2 -- ''", "the command is empty"),
+    ] {
+        contains(&roll(lab, &cluster, line)?.error_text()?, why)?;
     }
     lab.each(|host| host.shell("rm -f /run/patched").map(drop))
 }

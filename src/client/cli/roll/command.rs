@@ -70,8 +70,13 @@ impl<'a> HostCommand<'a> {
                 command
             }
         };
+        let program = command.as_std().get_program().to_owned();
         let status = command.stdin(Stdio::null()).kill_on_drop(true).status();
-        self.classify(status.await.context("cannot start the command")?)
+        self.classify(
+            status
+                .await
+                .with_context(|| format!("cannot start the program `{}`", program.display()))?,
+        )
     }
 
     fn classify(&self, status: ExitStatus) -> Result<Ended> {

@@ -6,6 +6,7 @@ mod checks;
 mod command;
 
 use std::io::Write;
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -69,14 +70,18 @@ pub(crate) struct Roll {
 
 impl Roll {
     pub(crate) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<()> {
+        ensure!(
+            !self.command.concat().trim().is_empty(),
+            "the command is empty"
+        );
         let names = self.names(client).await?;
-        let mut interrupts = interrupts::catch()?;
+        let mut stopped = pin!(interrupts::until_stopped()?);
         for (index, name) in names.iter().enumerate() {
             writeln!(out, "[{}/{}] {name}", index + 1, names.len())?;
             let mut advice = String::new();
             let outcome = tokio::select! {
                 outcome = Box::pin(self.roll(client, name, &mut advice, out)) => outcome,
-                _ = interrupts.recv() => Err(anyhow!("interrupted")),
+                () = &mut stopped => Err(anyhow!("interrupted")),
             };
             if let Err(error) = outcome {
                 let rest = names[index..].join(" ");
@@ -146,8 +151,15 @@ impl Roll {
         set_maintenance(client, name, window).await?;
         writeln!(out, "Running the command")?;
         out.flush()?;
+        // The end of `ssh` does not end the command, and a package manager must not be killed halfway.
+        let warning = "\nThe command may still be running. Make sure that it has ended first";
+        advice.insert_str(0, warning);
         let ended = tokio::time::timeout(self.timeout, command.run()).await;
-        let ended = ended.context("the command has not ended in time")??;
+        let ended = ended.ok().context("the command has not ended in time")?;
+        if !matches!(ended, Ok(Ended::Disconnected)) {
+            advice.drain(..warning.len());
+        }
+        let ended = ended?;
         let mut was_away = false;
         let is_back = async || {
             let ready = check_ready(client, name).await;

@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use flotilla_model::admin_api::{Loss, Moved, Stranded};
-use flotilla_model::{NodeId, OnNodeLoss, Placement, RequestId};
+use flotilla_model::{NodeId, OnNodeLoss, Owner, Placement, RequestId};
 use flotilla_state::{MoveReason, deferred, exclusive_conflict_message};
 
 use super::explain::dry_run::AddedByNode;
@@ -293,6 +293,11 @@ impl Scheduler {
         let there = view.cluster.placements_on(node);
         let mut workloads: Vec<_> = there
             .filter(|placement| !placement.is_of_global_service())
+            // The tasks of a removed service are still stopping, and need no other node.
+            .filter(|placement| match &placement.owner {
+                Owner::Task { service, .. } => view.cluster.service(*service).is_some(),
+                Owner::Plain => true,
+            })
             .map(|placement| {
                 let mut workload = self.workload(view, placement, plan);
                 if workload.is_task && plan.moves_volumes() {
