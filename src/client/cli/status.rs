@@ -213,8 +213,7 @@ fn volumes(all: &[VolumeStatus], now: Timestamp) -> String {
         ),
     };
     format!(
-        "{} in all, {} with backups{oldest}, {} with standby copies",
-        all.len(),
+        "{} with backups{oldest}, {} with standby copies",
         backed_up().count(),
         all.iter().filter(|it| has(it, "replica")).count()
     )
@@ -277,7 +276,7 @@ Managers   3 of 3 reachable, 1 may fail
 Nodes      2 of 3 ready, 1 drained
 Capacity   0.5 of 4 CPUs and 1GiB of 8GiB reserved
 Work       unknown
-Volumes    1 in all, 1 with backups (the oldest is 5h old), 0 with standby copies
+Volumes    1 with backups (the oldest is 5h old), 0 with standby copies
 Alerts     2 active
 
 Problems:
