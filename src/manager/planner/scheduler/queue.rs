@@ -257,15 +257,25 @@ impl Queue {
         if let Some(position) = self.position(new.id, usize::MAX) {
             let known = &mut self.0[position];
             (known.expires, known.attempt) = (new.expires, new.attempt);
-            return position;
+            // An attempt that was delayed on its way has made the create seem younger.
+            if known.since <= new.since {
+                return position;
+            }
+            known.since = new.since;
+            return self.sort(&new.client, new.id);
         }
-        let own = self.0.iter().filter(|it| it.client == new.client);
-        let mut rounds: Vec<_> = own.map(|it| it.round).collect();
+        let own = self.0.iter().rfind(|it| it.client == new.client);
         let current = self.0.first().map_or(0, |it| it.round);
-        new.round = rounds.last().map_or(current, |last| last + 1);
-        rounds.push(new.round);
+        new.round = own.map_or(current, |last| last.round + 1);
         let (id, client) = (new.id, new.client.clone());
         self.0.push(new);
+        self.sort(&client, id)
+    }
+
+    /// Restores the order after a change to an entry of this client, and returns the position of that entry.
+    fn sort(&mut self, client: &str, id: RequestId) -> usize {
+        let own = self.0.iter().filter(|it| it.client == client);
+        let rounds: Vec<_> = own.map(|it| it.round).collect();
         // After a change of leader, a client's creates return in any order.
         let own = self.0.iter_mut().filter(|it| it.client == client);
         let own: BTreeMap<_, _> = own

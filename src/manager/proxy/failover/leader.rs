@@ -25,6 +25,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
 use crate::docker::build::builders;
+use crate::docker::containers::waiting::renew_ticket;
 use crate::failover::attempt::{Attempt, is_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;
@@ -86,6 +87,7 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         let caught_up = before.catch_up(proxy, operation, is_repeated, leader);
         if caught_up.await.is_err() {
             leader_wait.wait(leader).await?;
+            renew_ticket(&mut exchange)?;
             continue;
         }
         before.capture(proxy, &exchange, &body);
@@ -143,6 +145,7 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 // A former leader may have begun the change even if it responded that it is not the leader.
                 exchange.attempt.is_repeated |= leader != Leader::Nobody;
                 leader_wait.wait(leader).await?;
+                renew_ticket(&mut exchange)?;
             }
         }
     }

@@ -5,7 +5,7 @@
 //! **Invariant**: no attempt begins after the client has disconnected.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api_compat::containers::create::Create;
 use api_compat::protocol::error::ApiError;
@@ -24,24 +24,49 @@ pub(crate) const QUEUED: StatusCode = StatusCode::TOO_EARLY;
 /// Has the ID of the first attempt, and the milliseconds since then.
 const HEADER: &str = "flotilla-ticket";
 
+/// The beginning of a create.
+#[derive(Debug, Clone, Copy)]
+struct Began {
+    id: RequestId,
+    at: Instant,
+}
+
 /// Handles a client's create. The server drops this future when the client disconnects.
 pub(crate) async fn create(proxy: &Arc<Proxy>, mut exchange: Exchange) -> Outcome {
     let body = exchange.read_body().await?;
-    let (id, began, mut waited) = (exchange.attempt.request, clock::instant(), 0);
+    let began = Began {
+        id: exchange.attempt.request,
+        at: clock::instant(),
+    };
+    let mut waited = Duration::ZERO;
     loop {
         let mut attempt = exchange.with_body(body.clone());
-        // This replaces a header with which a client could jump the queue.
-        let ticket = HeaderValue::try_from(format!("{id} {waited}"));
-        let ticket = ticket.map_err(|error| ApiError::internal(error.to_string()))?;
-        attempt.request.headers_mut().insert(HEADER, ticket);
+        attempt.request.extensions_mut().insert(began);
+        set_ticket(&mut attempt, began.id, waited)?;
         let outcome = proxy.change_to_completion(attempt).await;
         if status_of(&outcome) != QUEUED {
             return outcome;
         }
-        waited = (clock::instant() - began).as_millis();
+        waited = clock::instant() - began.at;
         // The attempt may have used up its ID with a reservation that was released.
         exchange.attempt = Attempt::first(RequestId::from_bytes(clock::random_bytes()));
     }
+}
+
+/// Updates the time in a create's ticket before it goes to a new leader, which orders its queue by these times.
+pub(crate) fn renew_ticket(exchange: &mut Exchange) -> Result<(), ApiError> {
+    match exchange.request.extensions().get::<Began>() {
+        Some(&Began { id, at }) => set_ticket(exchange, id, clock::instant() - at),
+        None => Ok(()),
+    }
+}
+
+/// This also replaces a header with which a client could jump the queue.
+fn set_ticket(exchange: &mut Exchange, id: RequestId, waited: Duration) -> Result<(), ApiError> {
+    let ticket = HeaderValue::try_from(format!("{id} {}", waited.as_millis()));
+    let ticket = ticket.map_err(|error| ApiError::internal(error.to_string()))?;
+    exchange.request.headers_mut().insert(HEADER, ticket);
+    Ok(())
 }
 
 /// Returns the ticket of a create that may wait. An older manager forwards none, and would not repeat the create.
