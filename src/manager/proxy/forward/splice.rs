@@ -1,10 +1,11 @@
 //! Splices hijacked connections (attach, exec, BuildKit) in both directions, propagating half-closes.
 //!
-//! **Invariant**: nothing is parsed, accumulated or timed out here.
+//! **Invariant**: nothing is parsed or accumulated here, and a running stream never times out.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
@@ -25,6 +26,8 @@ use crate::forward::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 
 /// Size of the buffer of each direction.
 const BUFFER_BYTES: usize = 64 << 10;
+/// How long a client's input is discarded after the end of a stream.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// Records that the connection to an engine broke. A raw stream has no way to tell its client so.
 #[derive(Debug, Clone, Default)]
@@ -208,6 +211,15 @@ async fn join_until<A, B>(
     };
     if let Err(error) = copied {
         tracing::debug!(%error, "stream failed");
+    }
+    // Closing a socket that has unread input resets it, and the client may then miss the end of the output.
+    if has_input.load(Ordering::Relaxed) {
+        let discard = async {
+            // It may be shut down already.
+            let _ = to_client.shutdown().await;
+            tokio::io::copy(&mut from_client, &mut tokio::io::sink()).await
+        };
+        let _ = tokio::time::timeout(LINGER, discard).await;
     }
 }
 
