@@ -193,9 +193,9 @@ impl Managers {
     }
 
     async fn probe(&self, upstream: &Upstream) -> io::Result<()> {
-        let is_patient = !self.0.must_be_managers && self.endpoints().all().count() == 1;
+        let is_only_manager = !self.0.must_be_managers && self.endpoints().all().count() == 1;
         let members = upstream
-            .probe(is_patient)
+            .probe(is_only_manager)
             .await
             .inspect_err(|error| self.failed(upstream, error))?;
         self.0.roster.lock().responded(&upstream.endpoint, &members);

@@ -24,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the first probe on a connection, which over ssh waits for a remote program to start.
 pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// For a command's only manager. There is no other one to turn to, and new ssh logins would add to a busy host's load.
-const PATIENT_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+const ONLY_MANAGER_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Short enough that no NAT has forgotten the connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const POOL_MAX: usize = 8;
@@ -103,15 +103,15 @@ impl Upstream {
     }
 
     /// Returns the manager's view of the cluster, which it serves without the leader.
-    pub(super) async fn probe(&self, is_patient: bool) -> io::Result<Vec<Manager>> {
+    pub(super) async fn probe(&self, is_only_manager: bool) -> io::Result<Vec<Manager>> {
         self.expire();
         let open = self.prober.lock().take().filter(SendRequest::is_ready);
         let (mut sender, timeout) = match open {
             Some(sender) => (sender, PROBE_TIMEOUT),
             None => (self.open().await?, FIRST_PROBE_TIMEOUT),
         };
-        let timeout = if is_patient {
-            PATIENT_PROBE_TIMEOUT
+        let timeout = if is_only_manager {
+            ONLY_MANAGER_PROBE_TIMEOUT
         } else {
             timeout
         };

@@ -56,7 +56,7 @@ impl Ssh {
         }
     }
 
-    /// Logs in anew, without the prompts that a terminal allows.
+    /// Starts a new login, without the prompts that a terminal allows.
     pub(super) async fn check_without_prompt(&self) -> Result<()> {
         if !io::stdin().is_terminal() {
             return Ok(());

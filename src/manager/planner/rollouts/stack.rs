@@ -125,7 +125,7 @@ impl Planner<'_> {
             .services_in(self.stack)
             .filter(|service| target.obsolete.contains(&service.id))
         {
-            // A job would run again if a failure had to create it anew.
+            // A job would run again if a failure had to recreate it.
             let change = if adds_service && !service.spec.read().is_ok_and(|spec| spec.runs_once())
             {
                 let again = self.new_service(

@@ -92,7 +92,7 @@ impl Forwarding {
             // A host that refuses this needs its time for the sessions.
             let likely = engine.unwrap_or(USUAL_SOCKET);
             let socket = self.forward(likely).await?;
-            let trial = async { ping(&mut connect_patiently(&socket).await?).await };
+            let trial = async { ping(&mut connect_when_ready(&socket).await?).await };
             tokio::time::timeout(REFUSAL_TIMEOUT, trial)
                 .await
                 .unwrap_or(Ok(()))?;
@@ -158,7 +158,7 @@ impl Forwarding {
 
     async fn connect_to(self: &Arc<Self>, socket: &Path) -> io::Result<Connection> {
         let mut connection: Connection = Box::new(Forwarded {
-            stream: connect_patiently(socket).await?,
+            stream: connect_when_ready(socket).await?,
             forwarding: Arc::clone(self),
             silent_since: Some(clock::instant()),
             end: None,
@@ -201,7 +201,7 @@ impl Forwarding {
 }
 
 /// Connects to a socket of `ssh`, and waits while its backlog is full.
-async fn connect_patiently(socket: &Path) -> io::Result<Connection> {
+async fn connect_when_ready(socket: &Path) -> io::Result<Connection> {
     loop {
         match connect_local(socket).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -269,7 +269,7 @@ impl Forwarded {
         let check = self.end.get_or_insert_with(|| {
             Box::pin(async move {
                 // A running login greets each client of its control socket.
-                let greeting = async { connect_patiently(&login).await?.read_u8().await };
+                let greeting = async { connect_when_ready(&login).await?.read_u8().await };
                 let greeted = tokio::time::timeout(TIMEOUT, greeting).await?;
                 greeted.map(drop).map_err(|error| {
                     io::Error::new(
