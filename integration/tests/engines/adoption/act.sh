@@ -50,7 +50,7 @@ ACT_DISABLE_VERSION_CHECK=1 "$RUNNER" --platform linux=busybox --pull=false --ac
     --container-daemon-socket - --container-options --memory=300m | tee ../log
 [[ $(grep -c 'Job succeeded' ../log) == 7 ]]
 
-nodes=$(docker events --since "$start" --until "$(date +%s)" -f event=create -f type=container -f image=busybox \
+nodes=$(docker events --since "$start" --until=-1s -f event=create -f type=container -f image=busybox \
     --format '{{index .Actor.Attributes "node.name"}}' | sort -u | wc -l)
 ((nodes > 1))
 [[ -z $(docker ps -aq) && -z $(docker network ls -q -f type=custom) ]]

@@ -85,7 +85,7 @@ pub(super) fn stop_first(lab: &Lab) -> Result<()> {
     assert_served(&served, &["v1", "v2"])?;
     // The volume is never mounted twice.
     let host = lab.host_named(&cluster.node_of("shop-web-1")?)?;
-    let mounts = "events --since 10m --until 0s --filter type=volume --filter volume=shop_data --format {{.Action}}";
+    let mounts = "events --since 10m --until=-1s --filter type=volume --filter volume=shop_data --format {{.Action}}";
     let events = host.docker(&Vec::from_iter(mounts.split(' ')))?;
     let events = Vec::from_iter(events.lines());
     ensure!(

@@ -231,9 +231,9 @@ fn projects(lab: &Lab) -> Result<()> {
     blog.prints("docker exec app-web-1 cat /data/file", "kept")?;
     let received = blog.ok("docker ps -q")?;
     blog.ok(&up(3))?;
-    // The events of a removed container are its last owner's.
+    // The events of a removed container are its last owner's. The CLI rounds `--until` down to a whole second.
     let events = |id: &str| {
-        format!("docker events --since 1h --until 0s -f container={id} --format '{{{{.Action}}}}'")
+        format!("docker events --since 1h --until=-1s -f container={id} --format '{{{{.Action}}}}'")
     };
     shop.prints(&events(&id), "")?;
     contains(&blog.ok(&events(&received))?, "exec_start")?;
