@@ -213,7 +213,7 @@ async fn join_until<A, B>(
         tracing::debug!(%error, "stream failed");
     }
     // Closing a socket that has unread input resets it, and the client may then miss the end of the output.
-    // The server's lingering close cannot do this: it starts when the output ends, and the engine may still want input.
+    // The server's lingering close cannot discard the input: it starts when the output ends, and the engine may still want input.
     if has_input.load(Ordering::Relaxed) {
         let discard = async {
             // It may be shut down already.
