@@ -1,6 +1,9 @@
-//! The classic image store: tags, save and load. Images have no contents, and there is no registry.
+//! The classic image store: tags, save and load. There is no registry. Layers have no contents, but a load
+//! fails if one is neither in the archive nor on the engine.
 //!
 //! **Invariant**: a tag refers to one image.
+
+use std::io;
 
 use api_compat::images::reference::Named;
 use bytes::Bytes;
@@ -21,7 +24,18 @@ pub struct Image {
     pub(super) created: i64,
 }
 
+/// The lowest layer of every image.
+const BASE_LAYER: &str = "sha256:8477212eb4daec815c229474081f70a7ba09f335be6ef1e67e37bc1cae22d317";
+/// The file of an archive that lists its images.
+const IMAGES_FILE: &str = "images.json";
+
 impl Image {
+    /// Returns the digests of its layers. A built image adds one to busybox.
+    pub(super) fn layers(&self) -> Vec<&str> {
+        let own = (self.id != render::IMAGE_ID).then_some(&*self.id);
+        [BASE_LAYER].into_iter().chain(own).collect()
+    }
+
     /// Returns the image that every engine has initially.
     pub(super) fn busybox() -> Self {
         Self {
@@ -157,15 +171,26 @@ impl Engine {
             let tags = tags.cloned().collect();
             saved.push(Image { tags, ..image });
         }
-        let saved = serde_json::to_vec(&saved).expect("images are JSON");
-        Ok(Bytes::from(saved))
+        let archive = pack(&saved).map_err(|error| (500, error.to_string()))?;
+        Ok(archive.into())
     }
 
     /// Loads an archive and returns the progress messages.
     pub(super) fn load_images(&self, archive: &[u8]) -> Result<String, ApiError> {
-        let loaded: Vec<Image> =
-            serde_json::from_slice(archive).map_err(|error| (500, error.to_string()))?;
+        let (loaded, files) = unpack(archive).map_err(|error| (500, error.to_string()))?;
         let mut state = self.lock();
+        let is_present = |layer: &&str| {
+            files.contains(&path_of(layer))
+                || state.images.values().any(|it| it.layers().contains(layer))
+        };
+        if let Some(layer) = loaded
+            .iter()
+            .flat_map(Image::layers)
+            .find(|it| !is_present(it))
+        {
+            let error = format!("open {}: no such file or directory", path_of(layer));
+            return Ok(line(&json!({"error": error})));
+        }
         let mut output = String::new();
         for image in loaded {
             let (id, tags) = (image.id.clone(), image.tags.clone());
@@ -248,6 +273,44 @@ impl State {
         let attributes: Vec<_> = labels.chain([("name", name)]).collect();
         self.event("image", action, &image.id, &attributes);
     }
+}
+
+fn path_of(layer: &str) -> String {
+    format!("blobs/{}", layer.replace(':', "/"))
+}
+
+fn pack(images: &[Image]) -> io::Result<Vec<u8>> {
+    let paths = |image: &Image| Vec::from_iter(image.layers().into_iter().map(path_of));
+    let manifest = Vec::from_iter(images.iter().map(|it| json!({"Layers": paths(it)})));
+    let layers = images
+        .iter()
+        .flat_map(paths)
+        .map(|path| (path, Value::Null));
+    let lists = [
+        (IMAGES_FILE, json!(images)),
+        ("manifest.json", json!(manifest)),
+    ];
+    let mut archive = tar::Builder::new(Vec::new());
+    for (path, content) in layers.chain(lists.map(|(path, it)| (path.to_owned(), it))) {
+        let (mut header, content) = (tar::Header::new_gnu(), content.to_string());
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, path, content.as_bytes())?;
+    }
+    archive.into_inner()
+}
+
+/// Returns the images of an archive, and the paths of its files.
+fn unpack(archive: &[u8]) -> io::Result<(Vec<Image>, Vec<String>)> {
+    let (mut images, mut files) = (None, Vec::new());
+    for entry in tar::Archive::new(archive).entries()? {
+        let entry = entry?;
+        let path = entry.path()?.display().to_string();
+        if path == IMAGES_FILE {
+            images = Some(serde_json::from_reader(entry)?);
+        }
+        files.push(path);
+    }
+    Ok((images.ok_or(io::ErrorKind::UnexpectedEof)?, files))
 }
 
 /// Normalizes an image name to the stored form, with a tag. Other references are unchanged.

@@ -206,6 +206,7 @@ pub(super) fn image(image: &Image) -> String {
             ("TAGS", &list(&image.tags)),
             ("SIZE", size(image)),
             ("LABELS", &labels(&image.labels)),
+            ("LAYERS", &serde_json::json!(image.layers()).to_string()),
         ],
     )
 }
