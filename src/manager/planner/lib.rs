@@ -13,6 +13,7 @@ pub mod disks;
 pub mod files;
 pub mod graphs;
 pub mod history;
+pub mod layers;
 pub mod overlay;
 pub mod protection;
 pub mod reconcile;
