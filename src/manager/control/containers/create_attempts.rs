@@ -6,11 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api_compat::extensions::labels;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::{ContainerId, NodeId, RequestId};
+use flotilla_planner::deploys;
 use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_planner::view::Image;
+use flotilla_planner::view::images;
 use flotilla_runtime::clock;
 
 use super::Containers;
@@ -82,6 +85,7 @@ impl<'a> CreateAttempts<'a> {
             return Err(Error::Conflict(gone.to_owned()));
         };
         let image = containers.core.image(&input.wanted.image);
+        self.prefetch_for_replicas();
         let creating = async {
             containers.until_name_released(&host, &name, None).await?;
             containers
@@ -105,6 +109,22 @@ impl<'a> CreateAttempts<'a> {
         }
         self.bind_or_release(request, container).await?;
         self.finish_or_retry(&host, &name, &reserved, outcome).await
+    }
+
+    /// Compose replaces the replicas of a service one after the other. Their nodes get the image meanwhile.
+    fn prefetch_for_replicas(&self) {
+        let (containers, wanted) = (self.containers, self.input.wanted);
+        if wanted.label(labels::COMPOSE_REPLACE).is_some() {
+            let team = self.input.caller.team.as_ref();
+            let nodes = containers.core.view(|view| {
+                let mut nodes = deploys::nodes_of_replicas(view, wanted, team);
+                nodes.retain(|node| !images::keeps_local_image(view, wanted, &wanted.image, *node));
+                nodes
+            });
+            containers
+                .images
+                .prefetch(&self.term, &wanted.image, &nodes);
+        }
     }
 
     /// Returns the name that the client has requested, if it is free, or else generates one.

@@ -1,10 +1,14 @@
 //! Images: cluster-wide tags, and distribution to the nodes that need them.
 
+mod copy;
 mod deferred_removal;
 mod import;
 mod import_archive;
+mod layer_filter;
 pub(crate) mod moved_tags;
+mod prefetch;
 pub(crate) mod replication;
+mod saves;
 pub(crate) mod tags;
 pub(crate) mod transfer;
 

@@ -1,5 +1,5 @@
 //! Transfers an image to a node that lacks it. The node pulls it from the registry if it can do so by digest and
-//! without a password. Otherwise the manager streams it from another node.
+//! without a password. Otherwise the manager [copies](super::copy) it from another node.
 //!
 //! Callers that want the same image on the same node share one transfer. A node receives at most two images at a time;
 //! further transfers wait. A transfer continues even if all its callers leave. If a source fails, the next one is tried.
@@ -9,6 +9,7 @@
 //! wait has a timeout.
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ use bytes::BytesMut;
 use dashmap::{DashMap, Entry};
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId};
+use flotilla_planner::layers;
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
@@ -37,6 +39,8 @@ use raft_store::watch;
 use tokio::sync::Semaphore;
 
 use super::Images;
+use super::copy::{Copier, Failure, ImageCopy};
+use super::saves::{Origin, SaveError};
 use crate::Error;
 
 /// Maximum number of images that a node receives at a time.
@@ -78,7 +82,7 @@ impl Reason {
         }
     }
 
-    fn transient(text: impl Into<String>) -> Self {
+    pub(super) fn transient(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
             is_transient: true,
@@ -102,10 +106,18 @@ impl Reason {
 /// The running transfers, and the limit for each node.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    in_progress: DashMap<(NodeId, String), watch::Receiver<Option<Outcome>>>,
+    in_progress: DashMap<(NodeId, String), Transfer>,
+    copier: Copier,
     semaphores: DashMap<NodeId, Arc<Semaphore>>,
     /// Registries that did not respond, each with the end of its pause.
     paused: DashMap<String, Instant>,
+}
+
+#[derive(Debug)]
+struct Transfer {
+    outcome: watch::Receiver<Option<Outcome>>,
+    /// The bytes that the manager has sent to the node.
+    sent: Arc<AtomicU64>,
 }
 
 impl Transfers {
@@ -138,17 +150,21 @@ impl Images {
         Box::pin(async move {
             let key = (host.info.id, image.id.clone());
             let mut flight = match self.transfers.in_progress.entry(key.clone()) {
-                Entry::Occupied(flight) => flight.get().clone(),
+                Entry::Occupied(flight) => flight.get().outcome.clone(),
                 Entry::Vacant(place) => {
                     let sender = watch::Sender::new(None);
                     let flight = sender.subscribe();
-                    place.insert(flight.clone());
+                    let sent = Arc::<AtomicU64>::default();
+                    place.insert(Transfer {
+                        outcome: flight.clone(),
+                        sent: Arc::clone(&sent),
+                    });
                     let images = Arc::clone(self);
                     let (image, host) = (image.clone(), Arc::clone(host));
                     let span = tracing::info_span!("image transfer", image = image.id, node = %host.info.name);
                     spawn_detached(span, async move {
                         let guard = TransferGuard { images, key };
-                        let outcome = guard.images.run_transfer(&image, &host).await;
+                        let outcome = guard.images.run_transfer(&image, &host, &sent).await;
                         drop(guard);
                         sender.send_replace(Some(outcome));
                     });
@@ -173,7 +189,16 @@ impl Images {
         })
     }
 
-    pub(crate) async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
+    /// Describes this manager's transfers of an image, if it has any.
+    pub fn transfer_progress(&self, reference: &str) -> Option<String> {
+        let image = self.core.image(reference)?;
+        let all = self.transfers.in_progress.iter();
+        let own = all.filter(|transfer| transfer.key().1 == image.id);
+        let sent: Vec<_> = own.map(|it| it.sent.load(Ordering::Relaxed)).collect();
+        layers::describe_progress(&sent)
+    }
+
+    async fn run_transfer(&self, image: &Image, host: &Arc<Host>, sent: &AtomicU64) -> Outcome {
         self.core
             .image_notes
             .lock()
@@ -208,10 +233,11 @@ impl Images {
                 continue;
             }
             let from = &source.info.name;
-            let why = match transfer(image, source, host).await {
+            let why = match Box::pin(self.copy_from(source, image, host, sent)).await {
                 Ok(()) => match self.arrived(image, host, None).await {
                     Some(id) => {
-                        tracing::info!(%from, ms = millis(began), "image transferred");
+                        let bytes = sent.load(Ordering::Relaxed);
+                        tracing::info!(%from, bytes, ms = millis(began), "image transferred");
                         return Ok(id);
                     }
                     // An engine does not list an untagged image that is the parent of another.
@@ -224,7 +250,8 @@ impl Images {
                         host.info.name
                     )),
                 },
-                Err(Failure::Source(why)) => why,
+                Err(Failure::Source(SaveError::Source(why))) => why,
+                Err(Failure::Source(dropped)) => Reason::transient(dropped.to_string()),
                 // The target failed, so another source would not help.
                 Err(Failure::Target(why)) => {
                     reasons.push(why);
@@ -235,6 +262,32 @@ impl Images {
             reasons.push(why.about(format_args!("from {from}")));
         }
         Err(reasons)
+    }
+
+    async fn copy_from(
+        &self,
+        source: &Arc<Host>,
+        image: &Image,
+        target: &Host,
+        sent: &AtomicU64,
+    ) -> Result<(), Failure> {
+        let gone = || Failure::Source(Reason::permanent("it no longer has the image").into());
+        let origin = Origin {
+            host: Arc::clone(source),
+            id: image.id.clone(),
+            name: name_on(image, source, target).ok_or_else(gone)?,
+            bytes: image.size,
+        };
+        let copy = ImageCopy {
+            image,
+            origin,
+            target,
+            sent,
+        };
+        let late = || format!("it took longer than {}h", TRANSFER_TIMEOUT.as_secs() / 3600);
+        tokio::time::timeout(TRANSFER_TIMEOUT, self.transfers.copier.copy(&copy))
+            .await
+            .unwrap_or_else(|_| Err(Failure::Target(Reason::permanent(late()))))
     }
 
     /// Returns the name to pull the image by: a digest in a registry that responds.
@@ -358,43 +411,6 @@ pub(super) async fn has_image(host: &Host, reference: &str) -> bool {
 fn millis(since: Instant) -> u64 {
     let passed = clock::instant().duration_since(since).as_millis();
     u64::try_from(passed).unwrap_or(u64::MAX)
-}
-
-/// The side that failed, with the reason.
-enum Failure {
-    Source(Reason),
-    Target(Reason),
-}
-
-/// Streams an image from one engine to another.
-async fn transfer(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
-    let whole = stream_image(image, source, host);
-    let late = || format!("it took longer than {}h", TRANSFER_TIMEOUT.as_secs() / 3600);
-    tokio::time::timeout(TRANSFER_TIMEOUT, whole)
-        .await
-        .unwrap_or_else(|_| Err(Failure::Target(Reason::permanent(late()))))
-}
-
-async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
-    let gone = || Failure::Source(Reason::permanent("it no longer has the image"));
-    let name = name_on(image, source, host).ok_or_else(gone)?;
-    let target = Operation::ImageSave.target(&[&name]);
-    let saved = source.send(ApiVersion::MAX, &target, Request::new(empty()));
-    let saved = source
-        .within(SAVE_START_TIMEOUT, saved)
-        .await
-        .map_err(|error| Failure::Source(Reason::of(&error)))?;
-    if !saved.status().is_success() {
-        return Err(Failure::Source(Reason::permanent(refusal(saved).await)));
-    }
-    let broken = Arc::new(OnceLock::new());
-    let archive = archive(saved.into_body(), Arc::clone(source), Arc::clone(&broken));
-    let outcome = load(host, archive).await;
-    // If the source was interrupted, the target only reports missing data. The source's reason is better.
-    match broken.get() {
-        Some(why) => Err(Failure::Source(Reason::transient(why))),
-        None => outcome.map_err(Failure::Target),
-    }
 }
 
 /// Loads an archive of images on a node.

@@ -15,7 +15,7 @@ use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Availability, Key, NodeId, Service};
 use flotilla_planner::access::builder::check_implicit_pull;
-use flotilla_planner::scheduler;
+use flotilla_planner::scheduler::{self, Waiting};
 use flotilla_planner::view::{Image, View, services};
 use flotilla_transport::empty;
 use http::header::HeaderName;
@@ -24,6 +24,7 @@ use hyper::body::Incoming;
 
 use super::Services;
 use crate::images::transfer::{Reason, finished};
+use crate::leader::term::Term;
 
 /// Header with the registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
@@ -58,6 +59,32 @@ impl Services {
             Some(_) => Ok(()),
             None => self.pull_on_any_node(service, image).await,
         }
+    }
+
+    /// Sends the image of an update to the nodes of later batches, when its first task is placed.
+    pub(super) fn prefetch_image(&self, term: &Term, waiting: &Waiting) {
+        let (service, spec) = (&waiting.service, &waiting.spec);
+        let is_updating = |it: &Service| {
+            it.update
+                .as_ref()
+                .is_some_and(|it| it.state.is_in_progress())
+        };
+        if !is_updating(service) {
+            return;
+        }
+        let mut prefetched = term.services.prefetched.lock();
+        if prefetched.get(&service.id) == Some(&service.spec.version) {
+            return;
+        }
+        let cluster = term.log.expected();
+        prefetched.retain(|id, _| cluster.service(*id).is_some_and(|it| is_updating(it)));
+        prefetched.insert(service.id, service.spec.version);
+        drop(prefetched);
+        let nodes = self.core.view_of(&cluster, |view| {
+            services::nodes_awaiting_update(view, service, spec)
+        });
+        self.images
+            .prefetch(term, &spec.task.container.image, &nodes);
     }
 
     /// Waits until all nodes that are not down are synced. A newly started manager knows no images.

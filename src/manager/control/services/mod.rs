@@ -41,6 +41,8 @@ pub(crate) struct ServiceState {
     pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
     /// The latest pull of each tag that services use.
     pub(crate) tag_pulls: tag_pulls::TagPulls,
+    /// The version of each service in an update whose image has been sent ahead.
+    prefetched: Mutex<BTreeMap<ServiceId, u64>>,
 }
 
 impl Services {

@@ -164,6 +164,7 @@ impl Services {
                 true => NotPlaced::Later(Error::Conflict(why.text)),
                 false => NotPlaced::Rejected(why.text),
             })?;
+        self.prefetch_image(term, waiting);
         let draft = waiting.draft();
         draft.map_err(|why| NotPlaced::Rejected(why.to_string()))?;
         let request = RequestId::from_bytes(clock::random_bytes());

@@ -40,6 +40,14 @@ impl Host {
         self.call(EngineCall::get(path(Operation::ImageInspect, image)))
     }
 
+    /// Inspects an image, with the availability of each platform's files in containerd's store.
+    pub fn inspect_image_manifests(&self, image: Name<'_>) -> Pending<'_, Bytes> {
+        self.get(format!(
+            "{}?manifests=1",
+            path(Operation::ImageInspect, image)
+        ))
+    }
+
     /// Inspects an image in its registry.
     pub fn inspect_distribution(&self, image: Name<'_>) -> Pending<'_, Bytes> {
         self.get(path(Operation::DistributionInspect, image))

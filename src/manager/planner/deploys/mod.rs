@@ -20,11 +20,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::containers::compose;
+use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
-use flotilla_model::Placement;
 use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::Container;
 use flotilla_model::revision::ProjectKey;
+use flotilla_model::{NodeId, Placement, TeamName};
 
 use crate::view::View;
 
@@ -41,6 +42,29 @@ type Version = [Option<String>; 2];
 
 fn version(label: impl Fn(&str) -> Option<String>) -> Version {
     [labels::COMPOSE_CONFIG, labels::COMPOSE_IMAGE].map(label)
+}
+
+/// Returns the nodes that run the replicas of a new container's Compose service.
+pub fn nodes_of_replicas(
+    view: &View<'_>,
+    wanted: &Create<'_>,
+    team: Option<&TeamName>,
+) -> BTreeSet<NodeId> {
+    let sharing = |key| {
+        let value = wanted.label(key).unwrap_or_default();
+        view.inventory.labelled(key, Some(value)).into_iter()
+    };
+    let project: BTreeSet<_> = sharing(labels::COMPOSE_PROJECT).map(|it| it.id).collect();
+    let is_replica = |container: &Arc<Container>| {
+        let placement = view.cluster.placement_of(container.id);
+        container.state.is_up()
+            && project.contains(&container.id)
+            && placement.is_some_and(|it| it.team.as_ref() == team)
+    };
+    sharing(labels::COMPOSE_SERVICE)
+        .filter(is_replica)
+        .map(|it| it.host.id)
+        .collect()
 }
 
 /// Returns a placement's container, unless the observation may be outdated.

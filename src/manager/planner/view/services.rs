@@ -10,14 +10,15 @@ use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{
-    NodeId, Placement, PortOrigin, Protocol, PublishedPort, Service, Slot, Task, TaskMove, TeamName,
+    Availability, NodeId, Placement, PortOrigin, Protocol, PublishedPort, Service, Slot, Task,
+    TaskMove, TeamName,
 };
 use flotilla_state::Cluster;
 use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
 use crate::access::conflicts::describe;
-use crate::scheduler::why_reserved;
+use crate::scheduler::{Eligibility, why_reserved};
 
 /// Part of the status message of a task that was added to spread its service again.
 const RESPREAD: &str = "moved back to spread the service after a node loss";
@@ -258,6 +259,26 @@ fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
             format!("port {number}/{protocol} is already in use by {holder}, on all managers: publish another port")
         })
     })
+}
+
+/// Returns the nodes that run outdated tasks of a service and may run their successors.
+pub fn nodes_awaiting_update(
+    view: &View<'_>,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> BTreeSet<NodeId> {
+    let tasks = view.cluster.tasks_of(service.id);
+    let outdated = tasks.filter(|task| task.is_live() && !service.is_current(task));
+    let eligibility = Eligibility::new(&spec.task.placement);
+    let is_active = |id| {
+        view.cluster
+            .node(id)
+            .is_some_and(|it| it.availability == Availability::Active)
+    };
+    let nodes = outdated.filter_map(|task| task.node);
+    nodes
+        .filter(|node| is_active(*node) && eligibility.fits(view, *node))
+        .collect()
 }
 
 /// Returns a task as clients see it, without the scheduler's reason for leaving it pending.

@@ -34,9 +34,10 @@ pub(super) async fn perform(
                 .parse()
                 .ok()
                 .and_then(|id| manager.view(|view| status(view, name, id, &caller)));
-            reply::ok_json(
-                &status.ok_or_else(|| ApiError::not_found(format!("No such rollout: {id}")))?,
-            )
+            let mut status =
+                status.ok_or_else(|| ApiError::not_found(format!("No such rollout: {id}")))?;
+            add_transfers(proxy, &mut status);
+            reply::ok_json(&status)
         }
         Project::Revisions => {
             let project = find(proxy, name, &caller).await?;
@@ -117,6 +118,22 @@ async fn find(proxy: &Proxy, name: &str, caller: &Caller) -> Result<ProjectKey, 
     proxy
         .manager
         .view(|view| revisions::find(view, caller, name))
+}
+
+/// Adds the progress of image transfers to the states of services.
+fn add_transfers(proxy: &Proxy, status: &mut RolloutStatus) {
+    let cluster = proxy.manager.cluster();
+    for (name, state) in &mut status.services {
+        let spec = cluster
+            .service_named(name)
+            .and_then(|it| it.spec.read().ok());
+        let images = &proxy.manager.images;
+        if let Some(progress) =
+            spec.and_then(|it| images.transfer_progress(&it.task.container.image))
+        {
+            *state = format!("{state}; {progress}");
+        }
+    }
 }
 
 /// Finds a rollout by its ID, because a stack whose first deploy has failed has no services by which to find it.
