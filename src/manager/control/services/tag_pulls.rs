@@ -33,7 +33,7 @@ use crate::services::images::{PULL_STALL_TIMEOUT, begin_pull};
 /// How long tasks wait for a registry's first response. The pull itself continues.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pull also serves later tasks of the same change. Otherwise each batch of a rolling update would wait for the
-/// registry.
+/// registry, and each task would repeat a pull that has failed.
 const REUSE_WITHIN_CHANGE: SignedDuration = SignedDuration::from_secs(10);
 /// How long the result of a pull is remembered at least.
 const RESULT_TTL: Duration = Duration::from_secs(3600);
@@ -86,7 +86,7 @@ fn step(need: Need, latest: Option<(Timestamp, Progress)>) -> Step {
         _ if need.created <= began => Step::Join,
         _ if need.requested.is_some_and(|requested| began < requested) => Step::Start,
         Progress::Connecting | Progress::Downloading => Step::Join,
-        Progress::Pulled
+        Progress::Pulled | Progress::Failed
             if need.requested.is_some()
                 && need.created.duration_since(began) < REUSE_WITHIN_CHANGE =>
         {
@@ -255,7 +255,9 @@ mod tests {
         check(10, Some(9), Progress::Failed, Step::Join);
         // The next tasks of a rolling update, and restarts.
         check(19, Some(9), Progress::Pulled, Step::Join);
+        check(19, Some(9), Progress::Failed, Step::Join);
         check(19, None, Progress::Pulled, Step::Start);
+        check(19, None, Progress::Failed, Step::StartInBackground);
         for requested in [Some(9), None] {
             check(20, requested, Progress::Pulled, Step::Start);
             check(20, requested, Progress::Connecting, Step::Join);
