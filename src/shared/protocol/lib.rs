@@ -8,6 +8,7 @@ pub mod disk_check;
 pub mod ingress;
 pub mod keeper;
 pub mod lease;
+pub mod listing;
 pub mod port_check;
 pub mod sockets;
 pub mod subnet;
