@@ -1,13 +1,14 @@
-//! Volumes with a tree of files, for the helpers that mount one at `/files`.
+//! Volumes with a tree of files, for the helpers that mount them below `/files`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
+use std::path::Path;
 
 use bytes::Bytes;
 use serde_json::Value;
 use tar::{Archive, Builder, Header};
 
-use crate::{ApiError, Engine};
+use crate::{ApiError, Engine, Mount};
 
 /// The header and data of each path.
 pub(super) type Tree = BTreeMap<String, (Header, Vec<u8>)>;
@@ -16,7 +17,7 @@ impl Engine {
     /// Returns the name and text of the regular files in a directory of a volume.
     #[must_use]
     pub fn files(&self, volume: &str, directory: &str) -> Vec<String> {
-        let (state, prefix) = (self.lock(), format!("files/{directory}/"));
+        let (state, prefix) = (self.lock(), format!("files/{volume}/{directory}/"));
         let entries = state
             .volumes
             .get(volume)
@@ -39,7 +40,7 @@ impl Engine {
         if let Some((header, data)) = state
             .volumes
             .get_mut(volume)
-            .and_then(|it| it.tree.get_mut(&format!("files/{path}")))
+            .and_then(|it| it.tree.get_mut(&format!("files/{volume}/{path}")))
         {
             header.set_size(text.len() as u64);
             *data = text.into();
@@ -55,11 +56,17 @@ impl Engine {
     ) -> Option<Result<Bytes, ApiError>> {
         let mut state = self.lock();
         let mounts = &state.resolve_container(container).ok()?.mounts;
-        let volume = mounts
-            .iter()
-            .find(|mount| mount.target == "/files")?
-            .volume
-            .clone();
+        // An archive concerns only one volume.
+        let first = Archive::new(archive)
+            .entries()
+            .ok()?
+            .next()
+            .and_then(|it| Some(it.ok()?.path().ok()?.into_owned()));
+        let target = Path::new("/").join(first.unwrap_or_else(|| path.into()));
+        let is_it = |mount: &&Mount| {
+            mount.target.starts_with("/files/") && target.starts_with(&mount.target)
+        };
+        let volume = mounts.iter().find(is_it)?.volume.clone();
         let tree = &mut state.volumes.get_mut(&volume)?.tree;
         let outcome = match path.trim_start_matches('/') {
             _ if !archive.is_empty() => extract(tree, archive).map(|()| Vec::new()),

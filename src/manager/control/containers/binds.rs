@@ -6,6 +6,7 @@
 //! **Invariant**: nothing is reserved until the client has supplied everything, so a challenged create can be repeated.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::labels;
@@ -13,7 +14,7 @@ use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::json::view::View as Json;
 use flotilla_model::files::paths::is_everywhere;
 use flotilla_model::files::{
-    Bind, Description, Need, Project, Report, Storage, Wanted, without_client_binds,
+    Bind, Description, FileMount, Need, Project, Report, Storage, Wanted, without_client_binds,
 };
 use flotilla_model::{MissingBind, NodeId, TeamName};
 use flotilla_planner::deploys::keys;
@@ -22,6 +23,7 @@ use flotilla_planner::files::sources::{Facts, Plan, Survey};
 use flotilla_planner::files::{edits, stored};
 use flotilla_planner::scheduler::{CreateInput, Unplaceable};
 use flotilla_planner::sockets;
+use flotilla_runtime::clock;
 use futures_util::future::BoxFuture;
 
 use super::Containers;
@@ -51,6 +53,7 @@ impl Containers {
             return self.create(input);
         }
         Box::pin(async move {
+            let began = clock::instant();
             self.until_a_node_is_synced().await;
             if input.is_repeated {
                 self.until_log_is_applied().await?;
@@ -114,7 +117,7 @@ impl Containers {
                 }
             }
             let input = self.near_project_files(input, &facts, position).await;
-            self.resolve_and_create(input, &facts, report, warnings)
+            self.resolve_and_create(input, &facts, report, warnings, began)
                 .await
         })
     }
@@ -164,6 +167,7 @@ impl Containers {
         facts: &Facts<'_>,
         report: Option<&Report>,
         warnings: &mut Vec<String>,
+        began: Instant,
     ) -> Result<Created, Error> {
         let likely = match self.place(&input, &BTreeSet::new()) {
             // The client pulls the image and tries again.
@@ -205,7 +209,7 @@ impl Containers {
         for mount in &mut plan.mounts {
             mount.pushes_edits = handling == LocalEdits::Push && mount.storage == Storage::Data;
         }
-        self.attach_or_request_uploads(&mut plan, facts, report, likely)
+        self.attach_or_request_uploads(&mut plan, facts, report, likely, began)
             .await?;
         if let Some(report) = report.filter(|_| handling != LocalEdits::Ignore) {
             self.warn_of_edits(&mut plan, report, input.caller.team.as_ref())
@@ -258,24 +262,25 @@ impl Containers {
         facts: &Facts<'_>,
         report: Option<&Report>,
         node: Option<NodeId>,
+        began: Instant,
     ) -> Result<(), Error> {
         let Some(report) = report else { return Ok(()) };
         let (team, mut upload) = (facts.team.map(|team| &team.name), Vec::new());
-        for mount in plan
-            .mounts
-            .iter_mut()
-            .filter(|it| facts.client_has(&it.origin.source))
-        {
+        let is_on_client = |mount: &FileMount| facts.client_has(&mount.origin.source);
+        for mount in plan.mounts.iter_mut().filter(|it| is_on_client(it)) {
+            let reported = report.uploads.get(&mount.origin.source).copied();
+            mount.version = reported.filter(|it| self.files.upload_for(team, it.id).is_ok());
+        }
+        let may_be_written =
+            |it: &&FileMount| is_on_client(it) && it.version.is_none() && !it.pushes_edits;
+        let undecided = Vec::from_iter(plan.mounts.iter().filter(may_be_written));
+        let written = self.files.written_among(&undecided, began).await?;
+        for mount in plan.mounts.iter_mut().filter(|it| is_on_client(it)) {
             let source = mount.origin.source.clone();
-            mount.version = report
-                .uploads
-                .get(&source)
-                .copied()
-                .filter(|it| self.files.upload_for(team, it.id).is_ok());
             match mount.version {
                 Some(_) if mount.storage.is_writable() => {}
                 Some(version) => mount.volume = mount.storage.volume(version.id),
-                None if !mount.pushes_edits && self.files.is_written(mount).await? => {
+                None if !mount.pushes_edits && written.contains(&mount.volume) => {
                     mount.is_written = true;
                     let data = self.core.view(stored::all_data);
                     plan.pins.extend(

@@ -3,14 +3,12 @@
 use std::io;
 
 use flotilla_model::files::{Content, Entry, Manifest, Totals};
+use flotilla_protocol::listing::MAX_DIRECTORIES;
 use tar::{Builder, EntryType, Header};
 
 use super::stream::{Reader, Writer, failed};
 use crate::Error;
 use crate::tar_stream::{self, BLOCK, Headers, padding};
-
-/// Limits the memory for a tree that has more directories than files.
-const DIRECTORIES_MAX: usize = 1 << 20;
 
 /// An engine's archive of one path.
 pub(super) struct Archive {
@@ -45,7 +43,7 @@ impl Archive {
         let (mut entries, mut totals) = (Vec::new(), Totals::default());
         while let Some(member) = self.next().await? {
             let fits = match member.kind {
-                EntryType::Directory => entries.len() < DIRECTORIES_MAX,
+                EntryType::Directory => entries.len() < MAX_DIRECTORIES,
                 _ => totals.files < max.files && member.size <= max.bytes - totals.bytes,
             };
             if !fits {

@@ -17,8 +17,9 @@ use flotilla_state::uploads::{self, UploadStep};
 use http::HeaderValue;
 
 use super::Files;
-use super::helper::{self, LABEL_PREFIX, TIMEOUT};
+use super::helper::TIMEOUT;
 use super::node_copies::has_running_user;
+use super::shared_container::{self, LABEL_PREFIX};
 use crate::Error;
 use crate::background::Periodic;
 use crate::helper_container::HelperContainer;
@@ -250,7 +251,7 @@ impl Files {
         {
             if listed.label.starts_with(LABEL_PREFIX) && !self.helpers.contains(&listed.label) {
                 if before.helpers.contains(&listed.label) {
-                    helper::remove(host, &listed.id, &listed.image).await;
+                    shared_container::remove(host, &listed.id, &listed.image).await;
                 }
                 cache.helpers.insert(listed.label);
             }

@@ -7,12 +7,11 @@ use api_compat::extensions::labels;
 use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::{Host, ListKind};
-use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Origin, Report, Storage, Totals};
+use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Report, Totals};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Digest, NodeId, TeamName};
 use flotilla_planner::files::edits;
 use flotilla_planner::files::stored::{self, Item};
-use flotilla_state::{Command, uploads};
 use flotilla_transport::Body;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
@@ -145,29 +144,6 @@ impl Files {
         Ok(data.ok_or_else(missing)?.nodes.into_keys().collect())
     }
 
-    /// Returns true if a container has written to a mount's volume, on any node.
-    pub(crate) async fn is_written(&self, mount: &FileMount) -> Result<bool, Error> {
-        let (cluster, volume) = (self.core.cluster(), &mount.volume);
-        let nodes = match mount.storage {
-            Storage::Config | Storage::Secret => Vec::new(),
-            Storage::File if self.data_nodes(volume).is_ok() => return Ok(true),
-            Storage::File => self.core.view(|view| stored::nodes_with_copy(view, volume)),
-            Storage::Data => {
-                Vec::from_iter(cluster.volume(volume).and_then(|it| it.location.bound()))
-            }
-        };
-        for node in nodes {
-            let _lock = self.lock(Item::Copy(node, volume.clone())).await;
-            if self
-                .is_written_on(&self.host(node)?, volume, &mount.origin)
-                .await?
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Returns true if stored data lacks the part that a container binds.
     pub(crate) async fn lacks_subpath(&self, mount: &FileMount) -> Result<bool, Error> {
         let host = self.data_host(&mount.volume)?;
@@ -175,63 +151,6 @@ impl Files {
         let has_it = helper.has(mount.subpath()).await?;
         helper.close().await;
         Ok(!has_it)
-    }
-
-    /// Checks a volume, which must be locked. A written file is recorded, so that it pins its containers.
-    pub(super) fn is_written_on<'a>(
-        &'a self,
-        host: &'a Arc<Host>,
-        volume: &'a str,
-        origin: &'a Origin,
-    ) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async move {
-            // A helper would create it, without its labels.
-            if host
-                .within(TIMEOUT, host.inspect_volume(&volume))
-                .await?
-                .status
-                == http::StatusCode::NOT_FOUND
-            {
-                return Ok(false);
-            }
-            let is_written = self.has_written_content(host, volume).await?;
-            let is_recorded = uploads::is_written(&self.core.cluster(), volume, host.info.id);
-            if is_written && !is_recorded && Storage::of_volume(volume) == Some(Storage::File) {
-                self.set_written(host.info.id, volume, Some(origin.clone()))
-                    .await?;
-            }
-            Ok(is_written)
-        })
-    }
-
-    /// Returns true if a container has written to a volume, which must exist.
-    pub(super) async fn has_written_content(
-        &self,
-        host: &Arc<Host>,
-        volume: &str,
-    ) -> Result<bool, Error> {
-        let helper = self.open_volume(host, volume).await?;
-        let seed = helper.seed().await?;
-        let is_written = !helper.is_unused(seed).await? && helper.unwritten(seed).await?.is_none();
-        helper.close().await;
-        Ok(is_written)
-    }
-
-    pub(super) async fn set_written(
-        &self,
-        node: NodeId,
-        volume: &str,
-        origin: Option<Origin>,
-    ) -> Result<(), Error> {
-        let volume = volume.to_owned();
-        self.core
-            .commit(Command::SetWrittenFile {
-                volume,
-                node,
-                origin,
-            })
-            .await
-            .map(drop)
     }
 
     /// Returns true if a node's own path has other [contents](flotilla_model::files::Manifest::contents).

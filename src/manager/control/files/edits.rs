@@ -44,6 +44,7 @@ impl Files {
             let merge = edits::merge(&base, &wanted, read_edited(&helper, &base, &wanted).await?);
             if !is_dry_run && (merge.base.is_some() || !merge.writes.is_empty()) {
                 self.check_stays_on(&host, volume)?;
+                self.core.term().files.complete.forget(host.info.id, volume);
                 // Data that no container has written to must keep following later edits.
                 if !self
                     .update(&helper, helper.seed().await?, upload, true)

@@ -7,50 +7,46 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::task_archive;
-use flotilla_engine::{Host, Removal};
-use flotilla_model::RequestId;
-use flotilla_model::files::{Content, Entry, Hasher, Manifest, Storage, Totals, paths};
+use flotilla_engine::Host;
+use flotilla_model::files::{Content, Entry, Hasher, Manifest, Storage, paths};
 use flotilla_planner::files::edits::{Found, Merge};
 use flotilla_planner::files::seeding::{Seed, Update};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::Body;
 use futures_util::{Stream, TryStreamExt as _};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Files;
 use super::archive::{Archive, write_header, write_padding};
+use super::shared_container::SharedContainer;
 use super::store::Source;
 use super::stream::{Reader, STALL_TIMEOUT, Writer, failed};
-use crate::helper_container::{HelperContainer, UploadSize};
-use crate::images::moved_tags::import_empty_image;
-use crate::{Error, Mark};
+use crate::Error;
+use crate::helper_container::UploadSize;
 
-/// The start of these helpers' labels.
-pub(super) const LABEL_PREFIX: &str = "clientfiles";
+/// The number of volumes for one container. An engine mounts all of them for each request.
+pub(super) const BATCH: usize = 16;
+/// The mount points, relative to a helper's root.
+const MOUNT: &str = "files";
+const SECRETS_MOUNT: &str = "secrets";
 /// Where nodes keep secrets. A tmpfs volume would be emptied whenever its container exits, so that the engine could
 /// not restart it.
 pub(super) const SECRETS_DIRECTORY: &str = "/run/flotilla-secrets";
 /// Timeout for a request without file data.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-/// The mount point, relative to a helper's root.
-const MOUNT: &str = "files";
 /// Enough for the manifest of a million files.
-const JSON_MAX_BYTES: u64 = 512 << 20;
+pub(super) const JSON_MAX_BYTES: u64 = 512 << 20;
 
-/// A helper container. If it is not closed, it is removed in the background.
+/// One directory of a node.
 pub(super) struct Helper {
-    container: HelperContainer,
-    /// `None` once it is removed.
-    image: Option<String>,
+    container: Arc<SharedContainer>,
     /// Relative to the helper's root.
     directory: String,
-    /// True if containers may write to the content, so that a merge may need its base.
-    keeps_base: bool,
-    _in_use: Mark<String>,
+    /// The volume, if containers may write to its content. A merge may then need its base.
+    writable: Option<String>,
 }
 
 impl Files {
@@ -60,14 +56,35 @@ impl Files {
         host: &Arc<Host>,
         volume: &str,
     ) -> Result<Helper, Error> {
-        if Storage::of_volume(volume) == Some(Storage::Secret) {
-            let config = json!({"Binds": [format!("{SECRETS_DIRECTORY}:/{MOUNT}:z")]});
-            return self.open(host, config, format!("{MOUNT}/{volume}")).await;
+        let container = self.mount(host, &[volume]).await?;
+        Ok(Helper::of_volume(container, volume))
+    }
+
+    /// Opens several volumes with one container, which costs far more than a request to it. See [`BATCH`].
+    pub(super) async fn open_volumes(
+        &self,
+        host: &Arc<Host>,
+        volumes: &[&str],
+    ) -> Result<Vec<Helper>, Error> {
+        if volumes.is_empty() {
+            return Ok(Vec::new());
         }
-        let config = json!({"Binds": [format!("{volume}:/{MOUNT}:nocopy")]});
-        let mut helper = self.open(host, config, MOUNT.to_owned()).await?;
-        helper.keeps_base = Storage::of_volume(volume).is_some_and(Storage::is_writable);
-        Ok(helper)
+        let container = self.mount(host, volumes).await?;
+        let open = |volume: &&str| Helper::of_volume(Arc::clone(&container), volume);
+        Ok(volumes.iter().map(open).collect())
+    }
+
+    async fn mount(
+        &self,
+        host: &Arc<Host>,
+        volumes: &[&str],
+    ) -> Result<Arc<SharedContainer>, Error> {
+        let bind = |volume: &&str| match Storage::of_volume(volume) {
+            Some(Storage::Secret) => format!("{SECRETS_DIRECTORY}:/{SECRETS_MOUNT}:z"),
+            _ => format!("{volume}:/{MOUNT}/{volume}:nocopy"),
+        };
+        self.create_helper(host, volumes.iter().map(bind).collect())
+            .await
     }
 
     /// Writes files into an existing volume, each with its path in it.
@@ -88,44 +105,37 @@ impl Files {
 
     /// Opens a path of the node as read-only content. The engine creates a missing path when it is read.
     pub(super) async fn open_path(&self, host: &Arc<Host>, path: &str) -> Result<Helper, Error> {
-        let config = json!({"Binds": [format!("{path}:/{MOUNT}/content:ro")]});
-        self.open(host, config, MOUNT.to_owned()).await
-    }
-
-    async fn open(
-        &self,
-        host: &Arc<Host>,
-        config: Value,
-        directory: String,
-    ) -> Result<Helper, Error> {
-        // As long as a task's ID, which `is_helper` accepts.
-        let mut label = format!(
-            "{LABEL_PREFIX}{}",
-            RequestId::from_bytes(clock::random_bytes())
-        );
-        label.truncate(25);
-        let in_use = self.helpers.mark(label.clone());
-        let image = host.within(TIMEOUT, import_empty_image(host, None)).await?;
-        let created = host
-            .within(
-                TIMEOUT,
-                HelperContainer::create(host, &image, &label, config),
-            )
-            .await;
-        if created.is_err() {
-            drop(host.within(TIMEOUT, host.remove_image(&image)).await);
-        }
+        let bind = format!("{path}:/{MOUNT}/content:ro");
         Ok(Helper {
-            container: created?,
-            image: Some(image),
-            directory,
-            keeps_base: false,
-            _in_use: in_use,
+            container: self.create_helper(host, [bind].into()).await?,
+            directory: MOUNT.to_owned(),
+            writable: None,
         })
     }
 }
 
 impl Helper {
+    fn of_volume(container: Arc<SharedContainer>, volume: &str) -> Self {
+        let storage = Storage::of_volume(volume);
+        let parent = if storage == Some(Storage::Secret) {
+            SECRETS_MOUNT
+        } else {
+            MOUNT
+        };
+        Self {
+            container,
+            directory: format!("{parent}/{volume}"),
+            writable: storage
+                .is_some_and(Storage::is_writable)
+                .then(|| volume.to_owned()),
+        }
+    }
+
+    /// Returns the node and the volume, if containers may write to it.
+    pub(super) fn writable_volume(&self) -> Option<(&Arc<Host>, &str)> {
+        Some((&self.container.host, self.writable.as_ref()?))
+    }
+
     /// Returns what the cluster last wrote. `None` if that is missing or unreadable.
     pub(super) async fn seed(&self) -> Result<Option<Seed>, Error> {
         self.json("seed").await
@@ -146,14 +156,18 @@ impl Helper {
     }
 
     /// Records the paths of the content over which other files are mounted. The engine creates empty files there.
-    pub(super) async fn add_mount_points(&self, paths: Vec<String>) -> Result<(), Error> {
+    pub(super) async fn add_mount_points(&self, paths: &[String]) -> Result<(), Error> {
         let mut all = self.mount_points().await?;
+        let before = all.len();
         for path in paths {
-            if !self.has(&path).await? {
-                all.insert(path);
+            if !all.contains(path) && !self.has(path).await? {
+                all.insert(path.clone());
             }
         }
-        self.put("mount-points", json!(all).to_string()).await
+        match all.len() > before {
+            true => self.put("mount-points", json!(all).to_string()).await,
+            false => Ok(()),
+        }
     }
 
     /// Makes the content count as written.
@@ -161,7 +175,7 @@ impl Helper {
         self.put("seed", String::new()).await
     }
 
-    async fn mount_points(&self) -> Result<BTreeSet<String>, Error> {
+    pub(super) async fn mount_points(&self) -> Result<BTreeSet<String>, Error> {
         Ok(self.json("mount-points").await?.unwrap_or_default())
     }
 
@@ -199,39 +213,6 @@ impl Helper {
         self.download("content").await?.ok_or_else(missing)
     }
 
-    /// Lists the content if it is as `seed` describes it. `None` means that a container has written to it.
-    pub(super) async fn unwritten(&self, seed: Option<Seed>) -> Result<Option<Manifest>, Error> {
-        let Some(Seed::Complete {
-            contents, totals, ..
-        }) = seed
-        else {
-            return Ok(None);
-        };
-        let mut ignored = self.mount_points().await?;
-        let max = Totals {
-            files: totals.files.saturating_add(ignored.len() as u64),
-            ..totals
-        };
-        let Some(present) = Archive::new(Reader::new(self.content().await?))
-            .manifest(max)
-            .await?
-        else {
-            return Ok(None);
-        };
-        if present.contents() == contents {
-            return Ok(Some(present));
-        }
-        ignored.retain(|path| {
-            present
-                .get(path)
-                .is_some_and(|it| matches!(it.content, Content::File(0, _)))
-        });
-        Ok(present
-            .with(&ignored, &[])
-            .ok()
-            .filter(|it| it.contents() == contents))
-    }
-
     /// Returns true if nothing was ever written completely, so that no container has used the content.
     pub(super) async fn is_unused(&self, seed: Option<Seed>) -> Result<bool, Error> {
         Ok(seed == Some(Seed::Incomplete) || (seed.is_none() && !self.has("").await?))
@@ -261,7 +242,7 @@ impl Helper {
                     write_entry(to, &content, entry, source).await?;
                 }
             }
-            if self.keeps_base {
+            if self.writable.is_some() {
                 self.write_base(to, wanted).await?;
             }
             write_file(to, &seed, json!(update.seed).to_string()).await?;
@@ -313,10 +294,10 @@ impl Helper {
         .await
     }
 
-    /// Removes the container, so that it does not keep its volume in use.
-    pub(super) async fn close(mut self) {
-        if let Some(image) = self.image.take() {
-            remove(&self.container.host, &self.container.id.to_string(), &image).await;
+    /// Removes the container unless it serves other directories too, so that it does not keep its volumes in use.
+    pub(super) async fn close(self) {
+        if let Some(container) = Arc::into_inner(self.container) {
+            container.close().await;
         }
     }
 
@@ -352,31 +333,6 @@ impl Helper {
             uploaded = self.container.upload("/", body, UploadSize::Large) => Ok(uploaded?),
             error = writing => error,
         }
-    }
-}
-
-impl Drop for Helper {
-    fn drop(&mut self) {
-        if let Some(image) = self.image.take() {
-            let (host, container) = (
-                Arc::clone(&self.container.host),
-                self.container.id.to_string(),
-            );
-            spawn_detached(tracing::debug_span!("helper"), async move {
-                remove(&host, &container, &image).await
-            });
-        }
-    }
-}
-
-/// Removes a helper and its image. After a failure, garbage collection finds it.
-pub(super) async fn remove(host: &Host, container: &str, image: &str) {
-    let removal = async {
-        host.remove_container(&container, Removal::Force).await?;
-        host.remove_image(&image).await
-    };
-    if let Err(error) = host.within(TIMEOUT, removal).await {
-        tracing::debug!(container, %error, "failed to remove a helper");
     }
 }
 

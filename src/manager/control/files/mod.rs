@@ -5,11 +5,15 @@ mod collection;
 mod data;
 mod edits;
 mod helper;
+mod listing;
 mod node_copies;
+mod recent;
 mod replication;
 mod secrets;
+mod shared_container;
 mod store;
 mod stream;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +21,12 @@ use std::time::Instant;
 
 use api_compat::containers::create::Body;
 use flotilla_model::files::{Challenge, FileMount, Hasher, Need};
-use flotilla_model::{Digest, Placement, TeamName};
+use flotilla_model::{Digest, NodeId, Placement, TeamName};
 use flotilla_planner::files::stored::Item;
 use flotilla_runtime::{KeyGuard, KeyedLock};
 use parking_lot::Mutex;
 
+use self::recent::Recent;
 use crate::containers::spec_store::read_create_spec;
 use crate::{Core, Error, InProgress};
 
@@ -37,6 +42,17 @@ pub struct Files {
     helpers: InProgress<String>,
     /// Marked while an upload arrives. Its create may need earlier uploads that no container uses yet.
     receiving: InProgress<()>,
+    /// Held while a node lists files for this manager.
+    listings: KeyedLock<NodeId>,
+    /// Whether containers had written to each volume when it was last checked.
+    checked: Recent<bool>,
+}
+
+/// The files' part of a term.
+#[derive(Debug, Default)]
+pub(crate) struct FileState {
+    /// The upload in each writable volume that a create has just found complete. Only the leader changes that.
+    complete: Recent<Option<Digest>>,
 }
 
 impl Files {
@@ -47,6 +63,8 @@ impl Files {
             expiry: Mutex::default(),
             helpers: InProgress::default(),
             receiving: InProgress::default(),
+            listings: KeyedLock::default(),
+            checked: Recent::default(),
         })
     }
 
@@ -80,6 +98,15 @@ impl Files {
     async fn lock(&self, item: Item) -> KeyGuard<Item> {
         self.touch(&item);
         self.locks.lock(item).await
+    }
+
+    /// Locks volumes of a node. They must be sorted, so that two callers cannot wait for each other.
+    async fn lock_volumes(&self, node: NodeId, volumes: &[&str]) -> Vec<KeyGuard<Item>> {
+        let mut locks = Vec::new();
+        for volume in volumes {
+            locks.push(self.lock(Item::Copy(node, (*volume).to_owned())).await);
+        }
+        locks
     }
 
     /// Derives a value from the cluster key. The fixed nonce is safe because the message is fixed too. Each team has its

@@ -2,12 +2,13 @@
 //!
 //! **Invariant**: the cluster creates or starts a container only after its files have been written completely.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
 use api_compat::json::view::View;
-use flotilla_engine::{Host, ListKind};
+use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::files::{
     Bind, Content, FileMount, Manifest, Origin, Storage, paths, with_node_paths,
 };
@@ -18,7 +19,7 @@ use flotilla_planner::files::stored::Item;
 use futures_util::future::BoxFuture;
 
 use super::Files;
-use super::helper::{Helper, SECRETS_DIRECTORY, TIMEOUT, root_owned};
+use super::helper::{BATCH, Helper, SECRETS_DIRECTORY, TIMEOUT, root_owned};
 use super::store::Source;
 use super::stream::failed;
 use crate::Error;
@@ -32,6 +33,17 @@ enum Refresh {
     Always,
 }
 
+/// What one volume of a node should have.
+struct VolumeCopy<'a> {
+    origin: &'a Origin,
+    upload: Option<Digest>,
+    /// The paths in its content over which the container mounts other files.
+    mount_points: Vec<String>,
+}
+
+/// By the name of the volume.
+type Copies<'a> = BTreeMap<&'a str, VolumeCopy<'a>>;
+
 impl Files {
     /// Copies the files of a new container to its node, and returns its create body with their paths there.
     pub(crate) fn copy_to_node<'a>(
@@ -42,13 +54,15 @@ impl Files {
     ) -> BoxFuture<'a, Result<Vec<u8>, Error>> {
         let mounts = FileMount::all(wanted);
         Box::pin(async move {
-            let mut roots = Vec::new();
-            for mount in &mounts {
-                roots.push(
-                    self.ensure_mount(host, mount, Refresh::UnlessRunning)
-                        .await?,
-                );
-            }
+            let mut copies = VolumeCopy::of_mounts(&mounts);
+            let directories = self.create_volumes(host, &copies).await?;
+            let root = |mount: &FileMount| match mount.storage {
+                Storage::Secret => format!("{SECRETS_DIRECTORY}/{}/content", mount.volume),
+                Storage::Config | Storage::File | Storage::Data => {
+                    format!("{}/content", directories[&*mount.volume])
+                }
+            };
+            let roots = Vec::from_iter(mounts.iter().map(root));
             let body = with_node_paths(body, &mounts, &roots).map_err(Error::Rejected)?;
             let binds = Bind::all(View::parse(&body).map_err(failed)?);
             for mount in mounts
@@ -58,18 +72,12 @@ impl Files {
                 let inner = binds.iter().filter_map(|it| {
                     paths::below(&it.target, &mount.target).filter(|rest| !rest.is_empty())
                 });
-                let inner: Vec<_> = inner
-                    .map(|rest| paths::join(mount.subpath(), rest))
-                    .collect();
-                if !inner.is_empty() {
-                    let _lock = self
-                        .lock(Item::Copy(host.info.id, mount.volume.clone()))
-                        .await;
-                    let helper = self.open_volume(host, &mount.volume).await?;
-                    helper.add_mount_points(inner).await?;
-                    helper.close().await;
+                if let Some(copy) = copies.get_mut(&*mount.volume) {
+                    copy.mount_points
+                        .extend(inner.map(|rest| paths::join(mount.subpath(), rest)));
                 }
             }
+            self.ensure(host, copies, Refresh::UnlessRunning).await?;
             Ok(body)
         })
     }
@@ -105,10 +113,17 @@ impl Files {
                 }
                 Some(_) => Refresh::Never,
             };
-            for mount in self.mounts_of(placement).await? {
-                if mount.storage != Storage::Config {
-                    self.ensure_mount(host, &mount, refresh).await?;
-                }
+            let mounts = self.mounts_of(placement).await?;
+            let (term, mut copies) = (self.core.term(), VolumeCopy::of_mounts(&mounts));
+            copies.retain(|volume, copy| {
+                let complete = term.files.complete.get(host.info.id, volume);
+                let is_current =
+                    complete.is_some_and(|(_, has)| copy.upload.is_none() || has == copy.upload);
+                !is_current && Storage::of_volume(volume) != Some(Storage::Config)
+            });
+            self.create_volumes(host, &copies).await?;
+            self.ensure(host, copies, refresh).await?;
+            for mount in &mounts {
                 // A container that has moved would undo the pushes since its deploy.
                 let is_deployed = refresh == Refresh::Always
                     && (!placement.is_rescheduled() || placement.deploy.is_some());
@@ -132,6 +147,7 @@ impl Files {
         let _lock = self.lock(Item::Copy(node, volume.clone())).await;
         self.create_volume(&host, &volume, &Origin::default())
             .await?;
+        list_hidden_volumes(&host, [&*volume]).await;
         let helper = self.open_volume(&host, &volume).await?;
         // A container may be using an earlier copy.
         match helper.seed().await? {
@@ -149,9 +165,14 @@ impl Files {
     /// Copies a stored upload to a node.
     pub(super) async fn ensure_stored_on(&self, node: NodeId, id: Digest) -> Result<(), Error> {
         let (host, volume) = (self.host(node)?, Storage::Config.volume(id));
-        self.ensure(&host, &volume, &Origin::default(), Some(id), Refresh::Never)
-            .await
-            .map(drop)
+        let copy = VolumeCopy {
+            origin: &Origin::default(),
+            upload: Some(id),
+            mount_points: Vec::new(),
+        };
+        let copies = Copies::from([(&*volume, copy)]);
+        self.create_volumes(&host, &copies).await?;
+        self.ensure(&host, copies, Refresh::Never).await
     }
 
     pub(super) fn host(&self, node: NodeId) -> Result<Arc<Host>, Error> {
@@ -161,57 +182,70 @@ impl Files {
             .ok_or_else(|| failed("the node has left the cluster"))
     }
 
-    async fn ensure_mount(
-        &self,
-        host: &Arc<Host>,
-        mount: &FileMount,
-        refresh: Refresh,
-    ) -> Result<String, Error> {
-        let upload = mount.version.map(|version| version.id);
-        let directory = self
-            .ensure(host, &mount.volume, &mount.origin, upload, refresh)
-            .await?;
-        Ok(match mount.storage {
-            Storage::Secret => format!("{SECRETS_DIRECTORY}/{}/content", mount.volume),
-            Storage::Config | Storage::File | Storage::Data => format!("{directory}/content"),
-        })
-    }
-
-    /// Creates and fills a volume, and returns its directory on the node.
+    /// Fills volumes, which must exist.
     fn ensure<'a>(
         &'a self,
         host: &'a Arc<Host>,
-        volume: &'a str,
-        origin: &'a Origin,
+        copies: Copies<'a>,
+        refresh: Refresh,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (term, node) = (self.core.term(), host.info.id);
+            for batch in Vec::from_iter(copies.keys().copied()).chunks(BATCH) {
+                let _locks = self.lock_volumes(node, batch).await;
+                for (volume, helper) in batch.iter().zip(self.open_volumes(host, batch).await?) {
+                    let copy = &copies[volume];
+                    term.files.complete.forget(node, volume);
+                    let is_complete = self
+                        .ensure_content(host, volume, &helper, copy.upload, refresh)
+                        .await?;
+                    if is_complete && helper.writable_volume().is_some() {
+                        term.files.complete.note(node, volume, copy.upload);
+                    }
+                    if !copy.mount_points.is_empty() {
+                        helper.add_mount_points(&copy.mount_points).await?;
+                    }
+                    helper.close().await;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns true if the volume is complete, and has the upload if there is one.
+    async fn ensure_content(
+        &self,
+        host: &Host,
+        volume: &str,
+        helper: &Helper,
         upload: Option<Digest>,
         refresh: Refresh,
-    ) -> BoxFuture<'a, Result<String, Error>> {
-        Box::pin(async move {
-            let _lock = self.lock(Item::Copy(host.info.id, volume.to_owned())).await;
-            let directory = self.create_volume(host, volume, origin).await?;
-            let helper = self.open_volume(host, volume).await?;
-            let seed = helper.seed().await?;
-            let is_writable = Storage::of_volume(volume).is_some_and(Storage::is_writable);
-            match (seed, upload) {
-                (Some(Seed::Complete { upload: has, .. }), Some(id))
-                    if has != upload && refresh != Refresh::Never =>
-                {
-                    let is_running = has_running_user(host, volume).await?;
-                    if refresh == Refresh::Always || !is_running {
-                        self.update(&helper, seed, id, is_running).await?;
-                    }
+    ) -> Result<bool, Error> {
+        let seed = helper.seed().await?;
+        let is_writable = helper.writable_volume().is_some();
+        match (seed, upload) {
+            (Some(Seed::Complete { upload: has, .. }), Some(id)) if has != upload => {
+                if refresh == Refresh::Never {
+                    return Ok(false);
                 }
-                (Some(Seed::Complete { .. }), _) => {}
-                (Some(Seed::Incomplete), _)
-                    if is_writable && was_started_meanwhile(host, volume, &helper).await? => {}
-                _ if !is_writable || helper.is_unused(seed).await? => {
-                    self.fill(&helper, upload).await?
+                let is_running = has_running_user(host, volume).await?;
+                if refresh == Refresh::UnlessRunning && is_running {
+                    return Ok(false);
                 }
-                _ => {}
+                // Running containers keep the files that the upload has removed.
+                Ok(self.update(helper, seed, id, is_running).await? && !is_running)
             }
-            helper.close().await;
-            Ok(directory)
-        })
+            (Some(Seed::Complete { .. }), _) => Ok(true),
+            (Some(Seed::Incomplete), _)
+                if is_writable && was_started_meanwhile(host, volume, helper).await? =>
+            {
+                Ok(false)
+            }
+            _ if !is_writable || helper.is_unused(seed).await? => {
+                self.fill(helper, upload).await.map(|()| true)
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Writes an upload, or else an empty directory.
@@ -243,7 +277,7 @@ impl Files {
     ) -> Result<bool, Error> {
         let mut source = self.read(id).await?;
         let wanted = Arc::clone(&source.manifest);
-        let Some(present) = helper.unwritten(seed).await? else {
+        let Some(present) = self.unwritten(helper, seed).await? else {
             return Ok(false);
         };
         let in_use = "a file has replaced a directory that running containers use: stop them first";
@@ -251,6 +285,26 @@ impl Files {
         let update = update.ok_or_else(|| Error::Conflict(in_use.to_owned()))?;
         helper.write(&wanted, &mut source, &update).await?;
         Ok(true)
+    }
+
+    /// Creates the volumes that do not exist, and returns the directory of each on the node.
+    async fn create_volumes<'a>(
+        &self,
+        host: &Host,
+        copies: &Copies<'a>,
+    ) -> Result<BTreeMap<&'a str, String>, Error> {
+        let mut directories = BTreeMap::new();
+        for (volume, copy) in copies {
+            let _lock = self
+                .lock(Item::Copy(host.info.id, (*volume).to_owned()))
+                .await;
+            directories.insert(
+                *volume,
+                self.create_volume(host, volume, copy.origin).await?,
+            );
+        }
+        list_hidden_volumes(host, directories.keys().copied()).await;
+        Ok(directories)
     }
 
     /// Creates a volume unless it exists, and returns its directory on the node.
@@ -275,15 +329,44 @@ impl Files {
                 .within(TIMEOUT, host.create_volume(body.to_string().into()))
                 .await?;
         }
-        let reply = reply.error_for_status(&host.info.name)?;
-        if is_hidden && !host.volumes().copies.contains_key(volume) {
-            host.reread(ListKind::Volumes).await;
+        mount_point(host, reply)
+    }
+}
+
+impl<'a> VolumeCopy<'a> {
+    /// Several mounts may share a volume.
+    fn of_mounts(mounts: &'a [FileMount]) -> Copies<'a> {
+        let mut copies = Copies::new();
+        for mount in mounts {
+            let copy = copies.entry(&mount.volume).or_insert(Self {
+                origin: &mount.origin,
+                upload: None,
+                mount_points: Vec::new(),
+            });
+            copy.upload = copy.upload.or(mount.version.map(|version| version.id));
         }
-        let directory = View::parse(&reply.body)
-            .ok()
-            .map(|it| it.text_of("Mountpoint").into_owned());
-        let directory = directory.filter(|directory| directory.starts_with('/'));
-        Ok(directory.ok_or_else(|| host.client.invalid_response("a volume has no mount point"))?)
+        copies
+    }
+}
+
+/// Returns a volume's directory on its node, given the response to an inspect or a create.
+pub(super) fn mount_point(host: &Host, reply: EngineReply) -> Result<String, Error> {
+    let reply = reply.error_for_status(&host.info.name)?;
+    let directory = View::parse(&reply.body)
+        .ok()
+        .map(|it| it.text_of("Mountpoint").into_owned());
+    let directory = directory.filter(|directory| directory.starts_with('/'));
+    Ok(directory.ok_or_else(|| host.client.invalid_response("a volume has no mount point"))?)
+}
+
+/// Waits until the inventory has those of the volumes that are hidden.
+async fn list_hidden_volumes<'a>(host: &Host, volumes: impl IntoIterator<Item = &'a str>) {
+    let is_unlisted = |volume: &str| {
+        Storage::of_volume(volume) != Some(Storage::Data)
+            && !host.volumes().copies.contains_key(volume)
+    };
+    if volumes.into_iter().any(is_unlisted) {
+        host.reread(ListKind::Volumes).await;
     }
 }
 

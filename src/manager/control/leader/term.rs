@@ -22,6 +22,7 @@ use crate::Error;
 use crate::agents::tracker::AgentTracker;
 use crate::autoscaling::ScalingState;
 use crate::containers::term_state::ContainerState;
+use crate::files::FileState;
 use crate::images::ImageState;
 use crate::leader::attempts::Attempts;
 use crate::leader::in_progress::Mark;
@@ -47,6 +48,7 @@ pub(crate) struct Term {
     pub(crate) scheduler: Arc<Mutex<Scheduler>>,
     pub(crate) reconciler: ReconcilerState,
     pub(crate) images: ImageState,
+    pub(crate) files: FileState,
     pub(crate) networks: NetworkState,
     pub(crate) containers: ContainerState,
     pub(crate) services: ServiceState,
@@ -82,6 +84,7 @@ impl Term {
             tasks: Tasks::new(),
             scheduler: Arc::default(),
             reconciler: ReconcilerState::default(),
+            files: FileState::default(),
             images: ImageState::default(),
             networks: NetworkState::default(),
             containers: ContainerState::new(&cluster),

@@ -37,6 +37,25 @@ pub struct Update {
     pub seed: Seed,
 }
 
+/// Returns the present files if they have the `contents` that the cluster wrote. The empty files that an engine has created at
+/// `mount_points` do not count.
+pub fn if_unwritten(
+    present: Manifest,
+    contents: Digest,
+    mut mount_points: BTreeSet<String>,
+) -> Option<Manifest> {
+    if present.contents() == contents {
+        return Some(present);
+    }
+    mount_points.retain(|path| {
+        present
+            .get(path)
+            .is_some_and(|it| matches!(it.content, Content::File(0, _)))
+    });
+    let without = present.with(&mount_points, &[]).ok();
+    without.filter(|it| it.contents() == contents)
+}
+
 impl Seed {
     fn of(manifest: &Manifest, upload: Option<Digest>) -> Self {
         Self::Complete {

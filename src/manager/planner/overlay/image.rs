@@ -130,7 +130,8 @@ impl SwitchImage {
         self.program
     }
 
-    pub(crate) fn tag(&self) -> &str {
+    /// Returns the tag of its image: a hash of the program.
+    pub fn tag(&self) -> &str {
         self.tag.get_or_init(|| {
             let hash = digest(&SHA256, &self.executable);
             let bytes = hash.as_ref()[..HASH_BYTES].iter();

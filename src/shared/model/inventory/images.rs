@@ -223,6 +223,11 @@ impl Images {
         self.switch_images.values().map(String::as_str)
     }
 
+    /// Returns the IDs of such images, with their tags.
+    pub fn switch_images(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.switch_images.iter().map(|(id, tag)| (&**id, &**tag))
+    }
+
     /// Returns these items in place of the present ones.
     fn replaced(&self, items: &[Box<RawValue>]) -> serde_json::Result<Self> {
         let mut images = Self::read(&serde_json::to_vec(items)?)?;
