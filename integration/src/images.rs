@@ -18,6 +18,15 @@ pub fn create(host: &Host, name: &str, bytes: usize) -> Result<()> {
         .map(drop)
 }
 
+/// Creates an image on this host that adds a layer of random data to `base`, which must have a shell.
+pub fn extend(host: &Host, base: &str, name: &str, bytes: usize) -> Result<()> {
+    let script = format!("head -c {bytes} /dev/urandom >$(mktemp /layer.XXXXXX)");
+    let id = host.docker(&["run", "-d", "--network=none", base, "sh", "-c", &script])?;
+    host.docker(&["wait", &id])?;
+    host.docker(&["commit", &id, name])?;
+    host.docker(&["rm", &id]).map(drop)
+}
+
 /// Creates the image `nginx` on this host. See `install/nginx.sh` for its responses.
 pub fn nginx(host: &Host) -> Result<()> {
     let files = install::nginx()?.join("nginx.tar").display().to_string();

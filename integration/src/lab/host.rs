@@ -257,6 +257,18 @@ impl Host {
         Ok(self.first()?.pid)
     }
 
+    /// Returns the bytes that its network interface has received and sent.
+    pub fn traffic(&self) -> Result<[u64; 2]> {
+        let table = fs::read_to_string(format!("/proc/{}/net/dev", self.first_pid()?))?;
+        let row = table
+            .lines()
+            .find_map(|row| row.trim().strip_prefix("eth0:"));
+        let counters = Vec::from_iter(row.context("no eth0")?.split_whitespace());
+        let counter =
+            |column: usize| anyhow::Ok(counters.get(column).context("too few counters")?.parse()?);
+        Ok([counter(0)?, counter(8)?])
+    }
+
     /// Runs a program inside the host, among its processes, mounts and network.
     pub fn command(&self, program: &str) -> Result<Command> {
         let first = self.first()?;

@@ -19,6 +19,7 @@ mod fake_engine;
 mod hosts;
 mod kernels;
 mod lab;
+mod layers;
 mod loss;
 mod machines;
 mod managers;
@@ -62,6 +63,7 @@ fn main() -> ExitCode {
         hosts::suite(),
         reach::suite(),
         sizes::suite(),
+        layers::suite(),
         stores::suite(),
         requests::suite(),
         fake_engine::suite(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
+use integration::compose::Project;
 use integration::counter::{Counter, WITHOUT_SAMPLING};
 use integration::harness::{Case, Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
@@ -37,6 +38,11 @@ fn cases() -> Vec<Case> {
         case("an_idle_cluster_sends_only_probes", idle),
         case("the_cli_runs_a_container_in_few_requests", cli_run),
         case("a_change_of_an_image_costs_itself_and_one_read", images),
+        case("a_task_costs_only_its_changes_and_their_reads", tasks),
+        case(
+            "writable_binds_share_helpers_and_stay_on_their_node",
+            writable_binds,
+        ),
         case("containerds_store_lists_its_images_once", listed_once),
     ]
 }
@@ -121,6 +127,85 @@ fn costs_four(cluster: &Cluster, counter: &Counter, body: &[u8]) -> Result<()> {
         )?;
     }
     Ok(())
+}
+
+/// Returns how often a request is among these.
+fn count_of(requests: &[String], request: &str) -> usize {
+    requests.iter().filter(|it| *it == request).count()
+}
+
+fn tasks(lab: &Lab) -> Result<()> {
+    const REPLICAS: usize = 4;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("swarm init")?;
+    settled(&counter)?;
+    let options =
+        "-q --no-resolve-image --stop-signal KILL --update-monitor 1ns --update-parallelism 1";
+    let create =
+        format!("service create {options} --name web --replicas {REPLICAS} busybox sleep 600");
+    for (line, changes) in [
+        (&*create, 2),
+        ("service update -q --no-resolve-image --force web", 3),
+    ] {
+        let began = std::time::Instant::now();
+        cluster.ok(line)?;
+        let seen = named(&settled(&counter)?);
+        // A pull serves the tasks of ten seconds, also if it fails.
+        let pulls = count_of(&seen, "POST /images/create");
+        ensure!(
+            pulls as u64 <= 1 + began.elapsed().as_secs() / 10,
+            "{pulls} pulls"
+        );
+        let reads = count_of(&seen, "GET /containers/json");
+        ensure!(seen.len() - pulls - reads == changes * REPLICAS, "{seen:?}");
+        // The events of a stop may cause two further reads.
+        ensure!(reads <= (2 * changes - 1) * REPLICAS, "{seen:?}");
+    }
+    Ok(())
+}
+
+/// The number of helpers must not grow with the binds, and a large directory must not be downloaded to test it for writes.
+fn writable_binds(lab: &Lab) -> Result<()> {
+    const LARGE: usize = 6 << 20;
+    let (cluster, counter) = counted(lab)?;
+    let binds = Vec::from_iter((0..8).map(|number| format!("./d{number}:/d{number}")));
+    let file = format!(
+        "services: {{app: {{image: busybox, command: sleep 600, stop_signal: SIGKILL, volumes: {binds:?}}}}}"
+    );
+    let project = Project::new(&cluster, "binds", &file)?;
+    for number in 0..8 {
+        project.write(&format!("d{number}/file"), &number.to_string())?;
+    }
+    project.write("d0/large", &"x".repeat(LARGE))?;
+    let up = |containers: usize| {
+        project.ok("down")?;
+        settled(&counter)?;
+        let [_, before] = lab.host(0).traffic()?;
+        let output = project.run("up -d")?;
+        let sent = lab.host(0).traffic()?[1] - before;
+        ensure!(sent < LARGE as u64 / 4, "the node has sent {sent} bytes");
+        let seen = named(&settled(&counter)?);
+        let removed = seen
+            .iter()
+            .filter(|it| it.starts_with("DELETE /containers/"))
+            .count();
+        ensure!(
+            removed <= containers && count_of(&seen, "POST /images/create") == 0,
+            "{seen:?}"
+        );
+        ensure!(output.code == 0, "{output:?}");
+        Ok(output.stderr + &output.stdout)
+    };
+    up(1)?;
+    // One helper for the test, one listing, and one helper for the create.
+    let output = up(3)?;
+    ensure!(!output.contains("has written to it"), "{output}");
+    // A change that keeps the size is found too.
+    project.ok("exec app sh -c 'printf y | dd of=/d0/large bs=1 seek=5000000 conv=notrunc'")?;
+    // The manager also asks the client for its edits, and each repetition of the create tests again.
+    let output = up(8)?;
+    ensure!(output.matches("has written to it").count() == 1, "{output}");
+    project.ok("down").map(drop)
 }
 
 fn volume_there(lab: &Lab) -> Result<()> {
