@@ -1,7 +1,7 @@
 //! Ports that other programs use on the managers' machines. Port allocation avoids them, since clients of that manager
 //! would reach the other program.
 //!
-//! Each manager polls its peers every few seconds and caches the results.
+//! The leader polls its peers every few seconds and caches the results. Followers do so rarely, in case they are elected.
 //!
 //! **Invariant**: a create never waits for another manager.
 
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_control::ForeignPorts;
+use flotilla_control::{ForeignPorts, Leader};
 use flotilla_model::{ManagerId, Protocol};
 use flotilla_transport::full;
 use futures_util::future::BoxFuture;
@@ -25,6 +25,8 @@ use crate::{IngressServer, Scope, Settings, is_in_use, lock};
 pub const TAKEN_PORTS_PATH: &str = "/flotilla/v1/managers/taken-ports";
 /// The interval between polls of a peer.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A follower polls once in this many intervals. To list its listeners, a kernel visits its whole table of connections.
+const FOLLOWER_INTERVALS: usize = 12;
 /// Timeout for one poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size limit of a response. A port takes at most 14 bytes.
@@ -91,7 +93,13 @@ impl IngressServer {
                     // Keep the last result of an unreachable peer: its ports will still be occupied when it returns.
                     taken.extend(responses.into_iter().flatten());
                 }
-                tokio::time::sleep(POLL_INTERVAL).await;
+                for _ in 0..FOLLOWER_INTERVALS {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    let core = &self.manager.core;
+                    if core.leader() == Leader::Me || core.other_managers() != others {
+                        break;
+                    }
+                }
             }
         })
     }
