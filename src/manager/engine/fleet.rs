@@ -334,6 +334,7 @@ impl Fleet {
             may_still_run: is_absent,
         };
         let info = Arc::new(info);
+        let cpus = facts.capacity.cpu_nanos / 1_000_000_000;
         let observed = Node::new(Arc::clone(&info), facts, health.clone());
         let host = Arc::new(Host {
             info,
@@ -351,6 +352,7 @@ impl Fleet {
             commands,
             probe_now: Notify::new(),
             client_reads: Throttle::for_reads(Arc::clone(&self.runtime_lag)),
+            starts: Throttle::for_starts(Arc::clone(&self.runtime_lag), cpus),
             metrics: self.metrics.clone(),
             inventory: Arc::clone(&self.inventory),
             shared_reads: Arc::clone(&self.shared_reads),

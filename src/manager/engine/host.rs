@@ -134,6 +134,8 @@ pub struct Host {
     pub(super) probe_now: tokio::sync::Notify,
     pub(super) metrics: RequestMetrics,
     pub(super) client_reads: Throttle,
+    /// Paces the starts that no client has requested. If all of a deploy's run at once, each ends about when the last one does.
+    pub starts: Throttle,
     pub(super) inventory: Arc<SharedInventory>,
     pub(super) shared_reads: Arc<SharedReads>,
 }

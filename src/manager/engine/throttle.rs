@@ -1,4 +1,5 @@
-//! Throttles a thundering herd: the syncs when a manager starts or its network recovers, or clients' reads of one engine.
+//! Throttles a thundering herd: the syncs when a manager starts or its network recovers, clients' reads of one engine, or the starts
+//! of a large deploy.
 //!
 //! If all ran at once, each would be slowed by the others, hold its memory and time out, and so would the health probes.
 //!
@@ -12,12 +13,17 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::runtime_lag::RuntimeLag;
 
-/// The number of permits of each throttle.
+/// The number of permits for syncs and for reads.
 const MAX_CONCURRENT: usize = 32;
 /// The time slice of a sync.
 const SYNC_SLICE: Duration = Duration::from_millis(250);
 /// The time slice of a client's read. Reads of one stuck container must not hold up those of the others for long.
 const READ_SLICE: Duration = Duration::from_secs(2);
+/// The time slice of a start. A few slow volumes must not hold up the other containers of their node.
+const START_SLICE: Duration = Duration::from_secs(1);
+/// A start also waits for the disk and for locks, so each core can work on two.
+const STARTS_PER_CPU: u64 = 2;
+const MIN_STARTS: u64 = 4;
 
 /// A FIFO concurrency limit.
 #[derive(Debug)]
@@ -44,6 +50,16 @@ impl Throttle {
         Self {
             slice: READ_SLICE,
             ..Self::new(lag)
+        }
+    }
+
+    /// Creates the throttle for the containers that the cluster starts on an engine with this many CPUs.
+    pub(crate) fn for_starts(lag: Arc<RuntimeLag>, cpus: u64) -> Self {
+        let permits = cpus.saturating_mul(STARTS_PER_CPU).clamp(MIN_STARTS, 1024);
+        Self {
+            permits: Semaphore::new(permits as usize),
+            slice: START_SLICE,
+            lag,
         }
     }
 

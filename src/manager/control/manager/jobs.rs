@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use flotilla_engine::Host;
+use flotilla_model::ContainerId;
 use flotilla_planner::reconcile::Job;
 use flotilla_state::DeferredJob;
 
@@ -33,22 +34,9 @@ impl Manager {
             Job::Recreate(request) => self.rescheduler.recreate(term, host, *request).await,
             Job::CheckReplacement(id) => self.rescheduler.check_replacement(term, *id).await,
             Job::Start(id) => {
-                // While this job waited for a commit, its task may have ended and released its resources.
-                let cluster = term.log.expected();
-                let placement = cluster.placement_of(*id);
-                let Some(placement) = placement.filter(|one| one.should_be_running()) else {
-                    return Ok(());
-                };
-                let request = placement.request;
-                // Mark first: a later stop sees the mark, and an earlier one has made the container busy.
-                let _first_start = term.containers.first_starts.mark(request);
-                if !placement.belongs_to_task() && term.containers.busy.contains(&request) {
-                    return Ok(());
-                }
-                let _starting = term.containers.starting.mark(request);
-                // A starting task may already be running, so its service is reconciled only once the result is known.
-                let _busy = placement.belongs_to_task().then(|| term.busy_with(request));
-                self.rescheduler.start_container(term, host, *id).await
+                host.starts
+                    .take(Box::pin(self.start(term, host, *id)))
+                    .await
             }
             Job::Restart { container, run } => {
                 Box::pin(self.rescheduler.restart(term, host, *container, *run)).await
@@ -82,6 +70,30 @@ impl Manager {
             Job::Untag(stale) => self.images.untag(term, host, stale).await,
             Job::MoveVolumes(id) => self.rescheduler.move_volumes(term, host, *id).await,
         }
+    }
+
+    async fn start(
+        &self,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        id: ContainerId,
+    ) -> Result<(), JobError> {
+        // While this job waited for a commit or for other starts, its task may have ended and released its resources.
+        let cluster = term.log.expected();
+        let placement = cluster.placement_of(id);
+        let Some(placement) = placement.filter(|one| one.should_be_running()) else {
+            return Ok(());
+        };
+        let request = placement.request;
+        // Mark first: a later stop sees the mark, and an earlier one has made the container busy.
+        let _first_start = term.containers.first_starts.mark(request);
+        if !placement.belongs_to_task() && term.containers.busy.contains(&request) {
+            return Ok(());
+        }
+        let _starting = term.containers.starting.mark(request);
+        // A starting task may already be running, so its service is reconciled only once the result is known.
+        let _busy = placement.belongs_to_task().then(|| term.busy_with(request));
+        self.rescheduler.start_container(term, host, id).await
     }
 
     async fn perform_deferred(&self, host: &Arc<Host>, job: &DeferredJob) -> Result<(), JobError> {
