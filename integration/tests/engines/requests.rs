@@ -1,5 +1,6 @@
 //! Counts the engine requests that each client request causes, to bound its cost.
 
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -43,6 +44,7 @@ fn cases() -> Vec<Case> {
             "writable_binds_share_helpers_and_stay_on_their_node",
             writable_binds,
         ),
+        case("an_edit_sends_only_its_file_to_the_node", edited_file),
         case("containerds_store_lists_its_images_once", listed_once),
     ]
 }
@@ -206,6 +208,43 @@ fn writable_binds(lab: &Lab) -> Result<()> {
     let output = up(8)?;
     ensure!(output.matches("has written to it").count() == 1, "{output}");
     project.ok("down").map(drop)
+}
+
+/// Managers store the smaller tree, and the node the larger one.
+fn edited_file(lab: &Lab) -> Result<()> {
+    let (cluster, host) = (counted(lab)?.0, lab.host(0));
+    let file = "services: {app: {image: busybox, command: sleep 600, stop_signal: SIGKILL, volumes: ['./site:/site:ro']}}";
+    for (name, bytes) in [("small", 6 << 20), ("large", 20 << 20)] {
+        let project = Project::new(&cluster, name, file)?;
+        for (path, text) in [
+            ("a/kept", &*"x".repeat(bytes)),
+            ("edited", "old"),
+            ("gone/file", name),
+            ("z", "z"),
+        ] {
+            project.write(&format!("site/{path}"), text)?;
+        }
+        let site = project.dir().join("site");
+        std::os::unix::fs::symlink("edited", site.join("link"))?;
+        std::os::unix::fs::chown(site.join("z"), Some(7), Some(8))?;
+        project.ok("up -d")?;
+        project.write("site/edited", "new")?;
+        std::fs::remove_dir_all(site.join("gone"))?;
+        std::fs::set_permissions(site.join("z"), PermissionsExt::from_mode(0o4711))?;
+        let [before, _] = host.traffic()?;
+        project.ok("up -d")?;
+        let received = host.traffic()?[0] - before;
+        ensure!(received < 1 << 20, "the node has received {received} bytes");
+        let script =
+            "cd /site; echo $(find . | sort) $(cat link) $(wc -c <a/kept) $(stat -c %a:%u:%g z)";
+        let seen = project.ok(&format!("exec app sh -c '{script}'"))?;
+        ensure!(
+            seen == format!(". ./a ./a/kept ./edited ./link ./z new {bytes} 4711:7:8"),
+            "{seen}"
+        );
+        project.ok("down")?;
+    }
+    Ok(())
 }
 
 fn volume_there(lab: &Lab) -> Result<()> {

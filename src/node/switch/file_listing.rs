@@ -1,17 +1,17 @@
-//! Lists and hashes the files of a volume. [`flotilla_protocol::listing`] defines the result.
+//! Lists and hashes the files of a volume. [`flotilla_protocol::volume_files`] defines the result.
 //!
 //! **Invariant**: no file is read unless the whole tree is within the limits.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufWriter, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use flotilla_protocol::listing::{Content, Entry, MAX_DIRECTORIES, OUTPUT, VOLUME};
+use flotilla_protocol::volume_files::{Content, Entry, MAX_DIRECTORIES, OUTPUT, VOLUME};
 use ring::digest::{Context, SHA256};
 use rustix::fs::{Mode, OFlags};
 
-const BUFFER_BYTES: usize = 128 << 10;
+pub(crate) const BUFFER_BYTES: usize = 128 << 10;
 
 /// Writes the listing.
 pub fn run(mut arguments: impl Iterator<Item = String>) -> io::Result<()> {
@@ -20,12 +20,10 @@ pub fn run(mut arguments: impl Iterator<Item = String>) -> io::Result<()> {
         number.ok_or_else(|| io::Error::other("expected the number of files and of bytes"))
     };
     let listing = list(&Path::new(VOLUME).join("content"), limit()?, limit()?)?;
-    let mut output = BufWriter::new(File::create(OUTPUT)?);
-    serde_json::to_writer(&mut output, &listing)?;
-    output.flush()
+    fs::write(OUTPUT, serde_json::to_vec(&listing)?)
 }
 
-fn list(root: &Path, max_files: u64, max_bytes: u64) -> io::Result<Option<Vec<Entry>>> {
+pub(crate) fn list(root: &Path, max_files: u64, max_bytes: u64) -> io::Result<Option<Vec<Entry>>> {
     let Some(found) = walk(root, max_files, max_bytes)? else {
         return Ok(None);
     };
@@ -36,13 +34,14 @@ fn list(root: &Path, max_files: u64, max_bytes: u64) -> io::Result<Option<Vec<En
             it if it.is_symlink() => {
                 Content::Symlink(fs::read_link(&path)?.to_string_lossy().into_owned())
             }
-            _ => hash(&path, metadata.len(), &mut buffer)?,
+            _ => hash(&open(&path)?, metadata.len(), &mut buffer)?,
         };
         let relative = path.strip_prefix(root).map_err(io::Error::other)?;
         Ok(Entry {
             path: relative.to_string_lossy().into_owned(),
             mode: metadata.mode() & 0o7777,
             owner: (metadata.uid(), metadata.gid()),
+            modified: metadata.mtime().try_into().unwrap_or_default(),
             content,
         })
     };
@@ -93,12 +92,17 @@ fn walk(
     Ok(Some(found))
 }
 
-fn hash(path: &Path, size: u64, buffer: &mut [u8]) -> io::Result<Content> {
-    // A container may have replaced the file by a pipe or a link.
+/// Opens a file for reading. A container may have replaced it by a pipe or a link.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+/// Hashes a file that is expected to have this size.
+pub(crate) fn hash(file: &File, size: u64, buffer: &mut [u8]) -> io::Result<Content> {
     // One more byte shows that the file has grown.
-    let (mut file, mut context, mut read) = (file.take(size + 1), Context::new(&SHA256), 0);
+    let (mut file, mut context, mut read) =
+        (file.take(size.saturating_add(1)), Context::new(&SHA256), 0);
     while let length @ 1.. = file.read(buffer)? {
         context.update(&buffer[..length]);
         read += length as u64;

@@ -29,7 +29,7 @@
 //! | [`prober`] | Probes the peers |
 //! | [`port_probe`] | Tests paths for `flotilla doctor` and `flotilla network check` |
 //! | [`disk_probe`] | Measures the host's disks |
-//! | [`file_listing`] | Lists and hashes the uploaded files in a volume |
+//! | [`file_listing`], [`file_copy`] | Hash the uploaded files in a volume, and copy them to another |
 //! | [`agent`] | Runs all of this as a node agent |
 //!
 //! The kernel forwards all frames; none passes through this process. A switch therefore needs little memory, and
@@ -42,6 +42,7 @@ pub mod data_plane;
 pub mod disk_probe;
 pub mod dns;
 pub mod encrypted;
+pub mod file_copy;
 pub mod file_listing;
 pub mod forwarder;
 pub mod modules;

@@ -2,8 +2,10 @@
 
 use std::process::ExitCode;
 
-use flotilla_protocol::{disk_check, listing};
-use flotilla_switch::{agent, disk_probe, file_listing, port_check, port_probe, resolv_conf};
+use flotilla_protocol::{disk_check, volume_files};
+use flotilla_switch::{
+    agent, disk_probe, file_copy, file_listing, port_check, port_probe, resolv_conf,
+};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -11,7 +13,8 @@ fn main() -> ExitCode {
         Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
         Some(port_check::COMMAND) => port_probe::run(&arguments.next().unwrap_or_default()),
         Some(disk_check::COMMAND) => disk_probe::run(),
-        Some(listing::COMMAND) => file_listing::run(arguments),
+        Some(volume_files::COPY) => file_copy::run(),
+        Some(volume_files::LIST) => file_listing::run(arguments),
         _ => agent::run(),
     };
     match outcome {

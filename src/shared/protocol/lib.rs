@@ -8,11 +8,11 @@ pub mod disk_check;
 pub mod ingress;
 pub mod keeper;
 pub mod lease;
-pub mod listing;
 pub mod port_check;
 pub mod sockets;
 pub mod subnet;
 pub mod tunnel;
+pub mod volume_files;
 
 pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
 pub use configuration::{

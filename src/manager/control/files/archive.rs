@@ -3,7 +3,7 @@
 use std::io;
 
 use flotilla_model::files::{Content, Entry, Manifest, Totals};
-use flotilla_protocol::listing::MAX_DIRECTORIES;
+use flotilla_protocol::volume_files::MAX_DIRECTORIES;
 use tar::{Builder, EntryType, Header};
 
 use super::stream::{Reader, Writer, failed};

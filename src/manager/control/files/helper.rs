@@ -45,8 +45,8 @@ pub(super) struct Helper {
     container: Arc<SharedContainer>,
     /// Relative to the helper's root.
     directory: String,
-    /// The volume, if containers may write to its content. A merge may then need its base.
-    writable: Option<String>,
+    /// `None` for a path of the node.
+    volume: Option<String>,
 }
 
 impl Files {
@@ -109,7 +109,7 @@ impl Files {
         Ok(Helper {
             container: self.create_helper(host, [bind].into()).await?,
             directory: MOUNT.to_owned(),
-            writable: None,
+            volume: None,
         })
     }
 }
@@ -125,15 +125,26 @@ impl Helper {
         Self {
             container,
             directory: format!("{parent}/{volume}"),
-            writable: storage
-                .is_some_and(Storage::is_writable)
-                .then(|| volume.to_owned()),
+            volume: Some(volume.to_owned()),
         }
     }
 
-    /// Returns the node and the volume, if containers may write to it.
-    pub(super) fn writable_volume(&self) -> Option<(&Arc<Host>, &str)> {
-        Some((&self.container.host, self.writable.as_ref()?))
+    /// Returns true if containers may write to the content, so that a merge may need its base.
+    pub(super) fn is_writable(&self) -> bool {
+        self.storage().is_some_and(Storage::is_writable)
+    }
+
+    /// Returns the node and the volume, if the content is stored in that.
+    pub(super) fn volume_on_disk(&self) -> Option<(&Arc<Host>, &str)> {
+        let volume = self
+            .volume
+            .as_ref()
+            .filter(|_| self.storage() != Some(Storage::Secret))?;
+        Some((&self.container.host, volume))
+    }
+
+    fn storage(&self) -> Option<Storage> {
+        Storage::of_volume(self.volume.as_ref()?)
     }
 
     /// Returns what the cluster last wrote. `None` if that is missing or unreadable.
@@ -168,6 +179,11 @@ impl Helper {
             true => self.put("mount-points", json!(all).to_string()).await,
             false => Ok(()),
         }
+    }
+
+    /// Notes that the cluster is writing the content, so that an interruption does not make it count as a container's.
+    pub(super) async fn mark_incomplete(&self) -> Result<(), Error> {
+        self.put("seed", json!(Seed::Incomplete).to_string()).await
     }
 
     /// Makes the content count as written.
@@ -242,7 +258,7 @@ impl Helper {
                     write_entry(to, &content, entry, source).await?;
                 }
             }
-            if self.writable.is_some() {
+            if self.is_writable() {
                 self.write_base(to, wanted).await?;
             }
             write_file(to, &seed, json!(update.seed).to_string()).await?;

@@ -5,8 +5,8 @@ mod collection;
 mod data;
 mod edits;
 mod helper;
-mod listing;
 mod node_copies;
+mod on_node;
 mod recent;
 mod replication;
 mod secrets;
@@ -42,8 +42,8 @@ pub struct Files {
     helpers: InProgress<String>,
     /// Marked while an upload arrives. Its create may need earlier uploads that no container uses yet.
     receiving: InProgress<()>,
-    /// Held while a node lists files for this manager.
-    listings: KeyedLock<NodeId>,
+    /// Held while a node lists or copies files for this manager.
+    node_programs: KeyedLock<NodeId>,
     /// Whether containers had written to each volume when it was last checked.
     checked: Recent<bool>,
 }
@@ -63,7 +63,7 @@ impl Files {
             expiry: Mutex::default(),
             helpers: InProgress::default(),
             receiving: InProgress::default(),
-            listings: KeyedLock::default(),
+            node_programs: KeyedLock::default(),
             checked: Recent::default(),
         })
     }

@@ -14,8 +14,9 @@ use flotilla_model::files::{
 };
 use flotilla_model::inventory::RunState;
 use flotilla_model::{Digest, NodeId, Placement};
+use flotilla_planner::files::on_node;
 use flotilla_planner::files::seeding::{Seed, Update};
-use flotilla_planner::files::stored::Item;
+use flotilla_planner::files::stored::{self, Item};
 use futures_util::future::BoxFuture;
 
 use super::Files;
@@ -135,11 +136,11 @@ impl Files {
         })
     }
 
-    /// Writes a new large upload to its first node.
+    /// Writes a new large upload to its first node. `base` is the upload that the client has sent the differences from.
     pub(super) async fn store_on(
         &self,
         node: NodeId,
-        id: Digest,
+        (id, base): (Digest, Option<Digest>),
         manifest: &Manifest,
         mut source: Source,
     ) -> Result<(), Error> {
@@ -152,10 +153,14 @@ impl Files {
         // A container may be using an earlier copy.
         match helper.seed().await? {
             Some(Seed::Complete { .. }) => source.discard_request().await?,
-            _ => {
-                helper
-                    .write(manifest, &mut source, &Update::initial(manifest, Some(id)))
-                    .await?
+            seed => {
+                let mut update = Update::initial(manifest, Some(id));
+                if let Some(base) = base.filter(|_| seed.is_none()) {
+                    update.kept = self
+                        .copy_unchanged(&helper, base, manifest, &source.manifest)
+                        .await;
+                }
+                helper.write(manifest, &mut source, &update).await?;
             }
         }
         helper.close().await;
@@ -199,7 +204,7 @@ impl Files {
                     let is_complete = self
                         .ensure_content(host, volume, &helper, copy.upload, refresh)
                         .await?;
-                    if is_complete && helper.writable_volume().is_some() {
+                    if is_complete && helper.is_writable() {
                         term.files.complete.note(node, volume, copy.upload);
                     }
                     if !copy.mount_points.is_empty() {
@@ -222,7 +227,7 @@ impl Files {
         refresh: Refresh,
     ) -> Result<bool, Error> {
         let seed = helper.seed().await?;
-        let is_writable = helper.writable_volume().is_some();
+        let is_writable = helper.is_writable();
         match (seed, upload) {
             (Some(Seed::Complete { upload: has, .. }), Some(id)) if has != upload => {
                 if refresh == Refresh::Never {
@@ -241,15 +246,21 @@ impl Files {
             {
                 Ok(false)
             }
-            _ if !is_writable || helper.is_unused(seed).await? => {
-                self.fill(helper, upload).await.map(|()| true)
-            }
+            _ if !is_writable || helper.is_unused(seed).await? => self
+                .fill(helper, upload, seed.is_none())
+                .await
+                .map(|()| true),
             _ => Ok(false),
         }
     }
 
     /// Writes an upload, or else an empty directory.
-    async fn fill(&self, helper: &Helper, upload: Option<Digest>) -> Result<(), Error> {
+    async fn fill(
+        &self,
+        helper: &Helper,
+        upload: Option<Digest>,
+        is_new: bool,
+    ) -> Result<(), Error> {
         let mut source = Source::default();
         match upload {
             Some(id) => source = self.read(id).await?,
@@ -262,9 +273,19 @@ impl Files {
             }
         }
         let manifest = Arc::clone(&source.manifest);
-        helper
-            .write(&manifest, &mut source, &Update::initial(&manifest, upload))
-            .await
+        let mut update = Update::initial(&manifest, upload);
+        if let Some((id, (host, volume))) = upload.zip(helper.volume_on_disk())
+            && is_new
+            && on_node::is_worth_a_container(manifest.totals())
+            && let Some(base) = self
+                .core
+                .view(|view| stored::similar_on(view, host.info.id, id, volume))
+        {
+            update.kept = self
+                .copy_unchanged(helper, base, &manifest, &manifest)
+                .await;
+        }
+        helper.write(&manifest, &mut source, &update).await
     }
 
     /// Brings content to another version. Returns false, and changes nothing, if a container has written to it.

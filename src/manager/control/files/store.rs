@@ -193,7 +193,8 @@ impl Files {
                     .core
                     .view(|view| stored::storage_nodes(view, id, delta.node));
                 let node = *best.first().ok_or_else(|| failed("no node is up"))?;
-                self.store_on(node, id, &manifest, source).await?;
+                self.store_on(node, (id, delta.base), &manifest, source)
+                    .await?;
                 nodes.insert(node);
             }
             self.commit(id, UploadStep::Store { chunks, nodes }, None)

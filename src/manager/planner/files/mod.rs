@@ -1,7 +1,7 @@
 //! Decisions about bind mounts and files from clients. See `docs/architecture/files.md`.
 
 pub mod edits;
-pub mod listing;
+pub mod on_node;
 pub mod placement;
 pub mod seeding;
 pub mod services;

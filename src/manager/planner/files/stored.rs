@@ -180,6 +180,20 @@ pub fn latest(view: &View<'_>, team: Option<&TeamName>, source: &str) -> Option<
     Some(all.max_by_key(|upload| upload.at)?.id)
 }
 
+/// Returns the upload on a node that is likely to share most files with this one: itself, or the latest of the same path. `volume`
+/// is the one to fill.
+pub fn similar_on(view: &View<'_>, node: NodeId, id: Digest, volume: &str) -> Option<Digest> {
+    let upload = uploads::get(view.cluster, id)?;
+    let others = visible_uploads(view, upload.team.as_ref())
+        .into_iter()
+        .filter(|it| {
+            let is_there = |copy: String| copy != volume && has_copy(view, node, &copy);
+            (&it.source, &it.team) == (&upload.source, &upload.team)
+                && is_there(Storage::Config.volume(it.id))
+        });
+    Some(others.max_by_key(|it| (it.id == id, it.at))?.id)
+}
+
 /// Returns the nodes that could store an upload, the best first.
 pub fn storage_nodes(view: &View<'_>, id: Digest, preferred: Option<NodeId>) -> Vec<NodeId> {
     let volume = Storage::Config.volume(id);
