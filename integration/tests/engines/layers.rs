@@ -33,6 +33,7 @@ pub(crate) fn suite() -> Suite {
             "an_image_is_complete_if_the_base_is_stored_differently",
             stored_differently,
         ),
+        case("a_service_with_a_digest_runs_on_the_other_store", pinned),
         case("an_update_reads_its_image_once_for_all_batches", update),
         case("compose_sends_an_image_ahead_to_all_replicas", compose),
     ];
@@ -112,6 +113,25 @@ fn stored_differently(lab: &Lab) -> Result<()> {
     extend(&cluster, source, "other:base", "other:new", MIB)?;
     run_on(&cluster, target, "other:new", 2)?;
     expect_complete(target, "other:new")
+}
+
+/// In containerd's store a local image has a digest, which the CLI adds to the service's spec.
+fn pinned(lab: &Lab) -> Result<()> {
+    let (cluster, source, target) = (Cluster::over(lab)?, lab.host(CONTAINERD), lab.host(CLASSIC));
+    extend(&cluster, source, "busybox", "pinned:1", MIB)?;
+    let digest = source.docker(&["images", "-q", "--no-trunc", "pinned:1"])?;
+    cluster.ok("swarm init")?;
+    let options = format!(
+        "-q --name web --stop-signal KILL --constraint node.hostname=={}",
+        target.name()
+    );
+    cluster.ok(&format!(
+        "service create {options} pinned:1@{digest} sleep 600"
+    ))?;
+    cluster.ok("service scale web=2")?;
+    let states = cluster.ok("service ps --format {{.DesiredState}} web")?;
+    ensure!(states == "Running\nRunning", "{states}");
+    cluster.ok("service rm web").map(drop)
 }
 
 fn until_all_have(hosts: &[Host], image: &str) -> Result<()> {

@@ -96,6 +96,12 @@ impl Copier {
             return None;
         }
         let (image, present) = (copy.image, copy.target.images());
+        // The target would give it another ID, so the result could not be verified.
+        if source.images_in_containerd != target.images_in_containerd
+            && image.ids.contains(&copy.origin.name)
+        {
+            return None;
+        }
         let candidates = layers::candidates(&present, image.tag.as_deref(), image.size);
         candidates.first()?;
         let wanted = layers_on(&copy.origin.host, &copy.origin.name).await?;

@@ -27,7 +27,7 @@ use flotilla_runtime::clock;
 use flotilla_state::{Change, Command, ImageRemoval};
 
 use super::Images;
-use super::transfer::has_image;
+use super::transfer::{differ, has_image};
 use crate::Error;
 
 /// Timeout for moving a tag.
@@ -235,23 +235,15 @@ impl Images {
             .as_ref()
             .filter(|tag| !self.may_be_on_unreachable_node(tag, &image))
         {
-            if self
-                .tag_before(tag)
-                .is_none_or(|it| !image.ids.contains(&it.image))
-            {
-                let mut notes = self.core.image_notes.lock();
-                for node in &image.holders {
-                    image
-                        .ids
-                        .iter()
-                        .for_each(|id| notes.note_foreign(*node, id, now));
-                }
-            }
-            self.point_tag(tag, &image.id, caller).await?;
+            self.record_tag(tag, &image, caller).await?;
         }
         let id = match image.id_on(&host.images()) {
             Some(id) => id,
-            None => self.transfer_to(&image, reference, host).await?,
+            None => {
+                let tagged = self.tagged_for(host, reference, &image, caller).await?;
+                self.transfer_to(tagged.as_ref().unwrap_or(&image), reference, host)
+                    .await?
+            }
         };
         if let Some(tag) = &image.tag
             && let Err(error) = self.tag_on(host, &id, tag).await
@@ -264,6 +256,47 @@ impl Images {
         let images = host.images();
         let is_known = images.find(reference).is_some_and(|image| image.id == id);
         Ok((!is_known).then_some(id))
+    }
+
+    /// Returns the image under its tag, if `reference` has both a tag and a digest, as in a service's spec, and `host` has another
+    /// kind of store. Only the tag finds the image there.
+    async fn tagged_for(
+        &self,
+        host: &Host,
+        reference: &str,
+        image: &Image,
+        caller: &Caller,
+    ) -> Result<Option<Arc<Image>>, Error> {
+        let holders = self.core.fleet.hosts_of(&image.holders);
+        let name = reference
+            .split_once('@')
+            .filter(|_| holders.iter().all(|it| differ(it, host)));
+        let tagged = name.and_then(|(name, _)| self.core.image(name));
+        let tagged = tagged.filter(|it| it.ids.contains(&image.id));
+        if let Some((tagged, tag)) = tagged.as_ref().and_then(|it| Some((it, it.tag.as_ref()?))) {
+            if self.may_be_on_unreachable_node(tag, tagged) {
+                return Ok(None);
+            }
+            self.record_tag(tag, tagged, caller).await?;
+        }
+        Ok(tagged)
+    }
+
+    /// Commits the image that a tag resolves to, before it is copied.
+    async fn record_tag(&self, tag: &str, image: &Image, caller: &Caller) -> Result<(), Error> {
+        if self
+            .tag_before(tag)
+            .is_none_or(|it| !image.ids.contains(&it.image))
+        {
+            let (mut notes, now) = (self.core.image_notes.lock(), clock::now());
+            for node in &image.holders {
+                image
+                    .ids
+                    .iter()
+                    .for_each(|id| notes.note_foreign(*node, id, now));
+            }
+        }
+        self.point_tag(tag, &image.id, caller).await
     }
 
     /// Fails if the node has lost an image that the cluster still has. `local` is the name or ID by which the node knew it.
