@@ -227,6 +227,9 @@ fn edited_file(lab: &Lab) -> Result<()> {
         let site = project.dir().join("site");
         std::os::unix::fs::symlink("edited", site.join("link"))?;
         std::os::unix::fs::chown(site.join("z"), Some(7), Some(8))?;
+        // An upload keeps the former time of an entry that has not changed otherwise.
+        std::fs::File::open(&site)?
+            .set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1000))?;
         project.ok("up -d")?;
         project.write("site/edited", "new")?;
         std::fs::remove_dir_all(site.join("gone"))?;
@@ -235,11 +238,10 @@ fn edited_file(lab: &Lab) -> Result<()> {
         project.ok("up -d")?;
         let received = host.traffic()?[0] - before;
         ensure!(received < 1 << 20, "the node has received {received} bytes");
-        let script =
-            "cd /site; echo $(find . | sort) $(cat link) $(wc -c <a/kept) $(stat -c %a:%u:%g z)";
+        let script = "cd /site; echo $(find . | sort) $(cat link) $(wc -c <a/kept) $(stat -c %a:%u:%g z) $(stat -c %Y .)";
         let seen = project.ok(&format!("exec app sh -c '{script}'"))?;
         ensure!(
-            seen == format!(". ./a ./a/kept ./edited ./link ./z new {bytes} 4711:7:8"),
+            seen == format!(". ./a ./a/kept ./edited ./link ./z new {bytes} 4711:7:8 1000"),
             "{seen}"
         );
         project.ok("down")?;

@@ -253,10 +253,8 @@ impl Helper {
                 // An engine removes a directory to put a file in its place.
                 write_file(to, &content, String::new()).await?;
             }
-            for entry in wanted.entries() {
-                if !update.kept.as_ref().is_some_and(|kept| kept.has(entry)) {
-                    write_entry(to, &content, entry, source).await?;
-                }
+            for entry in update.entries_to_write(wanted) {
+                write_entry(to, &content, entry, source).await?;
             }
             if self.is_writable() {
                 self.write_base(to, wanted).await?;

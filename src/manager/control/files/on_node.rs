@@ -100,12 +100,13 @@ impl Files {
         input: Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Error> {
         let name = on_node::name(self.core.cluster_id(), self.core.id());
-        let body = on_node::create_body(self.core.cluster_id(), image, run).to_string();
+        let (label, _in_use) = self.new_label();
+        let body = on_node::create_body(self.core.cluster_id(), image, &label, run).to_string();
         let _lock = self.node_programs.lock(host.info.id).await;
         let output = host
             .within(RUN_TIMEOUT, run_container(host, &name, &body, input))
             .await;
-        // After a failure, the next run replaces it.
+        // After a failure, garbage collection finds it.
         drop(
             host.within(TIMEOUT, host.remove_container(&name, Removal::Force))
                 .await,

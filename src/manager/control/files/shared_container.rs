@@ -34,13 +34,7 @@ impl Files {
         host: &Arc<Host>,
         binds: BTreeSet<String>,
     ) -> Result<Arc<SharedContainer>, Error> {
-        // As long as a task's ID, which `is_helper` accepts.
-        let mut label = format!(
-            "{LABEL_PREFIX}{}",
-            RequestId::from_bytes(clock::random_bytes())
-        );
-        label.truncate(25);
-        let in_use = self.helpers.mark(label.clone());
+        let (label, in_use) = self.new_label();
         let (label, config) = (&label, &json!({"Binds": binds}));
         let create = |image: String| async move {
             let creating = HelperContainer::create(host, &image, label, config.clone());
@@ -65,6 +59,17 @@ impl Files {
             image: Some(image),
             _in_use: in_use,
         }))
+    }
+
+    /// Returns a helper's label, and the mark that keeps garbage collection from removing it.
+    pub(super) fn new_label(&self) -> (String, Mark<String>) {
+        // As long as a task's ID, which `is_helper` accepts.
+        let mut label = format!(
+            "{LABEL_PREFIX}{}",
+            RequestId::from_bytes(clock::random_bytes())
+        );
+        label.truncate(25);
+        (label.clone(), self.helpers.mark(label))
     }
 
     /// Returns the ID of this version's switch image, if the node has listed it. Disk checks put it there.

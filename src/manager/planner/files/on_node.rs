@@ -20,7 +20,7 @@ pub fn is_worth_a_container(totals: Totals) -> bool {
     totals.files >= MIN_TOTALS.files || totals.bytes >= MIN_TOTALS.bytes
 }
 
-/// Returns the container's name. It is fixed, so a crash leaves at most one behind.
+/// Returns the container's name, which a manager uses for one run at a time.
 pub fn name(cluster: ClusterId, manager: ManagerId) -> String {
     format!(
         "{SWITCH_NAME_PREFIX}files-{:.8}-{manager}",
@@ -37,8 +37,8 @@ pub enum Run<'a> {
     Copy(&'a str, &'a str),
 }
 
-/// Returns the body for `POST /containers/create`.
-pub fn create_body(cluster: ClusterId, image: &str, run: Run<'_>) -> Value {
+/// Returns the body for `POST /containers/create`. With a helper's `label`, the container is removed if it is left behind.
+pub fn create_body(cluster: ClusterId, image: &str, label: &str, run: Run<'_>) -> Value {
     // Unlike a volume mount, this does not keep the volume in use if the container is left behind.
     let bind = |source: &str, target: &str, is_read_only: bool| json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_read_only});
     let (command, mounts, capabilities) = match run {
@@ -57,7 +57,7 @@ pub fn create_body(cluster: ClusterId, image: &str, run: Run<'_>) -> Value {
         "Image": image,
         "Cmd": command,
         // With the labels of a disk check, managers of every release hide it.
-        "Labels": {labels::SWITCH: DISK_CHECK, labels::CLUSTER: cluster},
+        "Labels": {labels::SWITCH: DISK_CHECK, labels::CLUSTER: cluster, labels::HELPER: label},
         "NetworkDisabled": true,
         "HostConfig": {
             "NetworkMode": "none",

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::Digest;
-use flotilla_model::files::{Content, Manifest, Totals};
+use flotilla_model::files::{Content, Entry, Manifest, Totals};
 use serde::{Deserialize, Serialize};
 
 /// What the cluster last wrote into a volume. It is stored beside the content.
@@ -74,6 +74,21 @@ impl Update {
             is_repeatable: true,
             seed: Seed::of(wanted, upload),
         }
+    }
+
+    /// Returns the entries that are not in place, and their directories, whose times the write would otherwise change.
+    pub fn entries_to_write<'a>(&self, wanted: &'a Manifest) -> Vec<&'a Entry> {
+        let is_missing = |entry: &Entry| !self.kept.as_ref().is_some_and(|kept| kept.has(entry));
+        let parent =
+            |entry: &'a Entry| entry.path.rsplit_once('/').map_or("", |(parent, _)| parent);
+        let parents: BTreeSet<_> = wanted
+            .entries()
+            .iter()
+            .filter(|it| is_missing(it))
+            .map(parent)
+            .collect();
+        let is_written = |entry: &&Entry| is_missing(entry) || parents.contains(&*entry.path);
+        wanted.entries().iter().filter(is_written).collect()
     }
 
     /// Changes content that no container has written to. Engines can remove files only with their whole directory, so
