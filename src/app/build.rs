@@ -1,7 +1,7 @@
 //! Builds the programs that run on nodes (`src/node/switch`, `src/node/keeper`) for `switch_image.rs` to embed.
 //!
 //! They run in otherwise empty containers, so they are linked statically. That takes a nested build with an explicit
-//! `--target`, because static linking flags would break procedural macros. A release build gives each package its own
+//! `--target`, because static linking flags would break procedural macros. A release build gives each program its own
 //! profile and features, for small programs. A debug build compiles all together, without optimisation.
 //!
 //! The target of the outer build is always embedded, so no extra toolchain is needed. Release builds add the other
@@ -12,15 +12,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// The packages, each with its release profile and its programs.
-const PACKAGES: [(&str, &str, &[&str]); 2] = [
-    (
-        "flotilla-switch",
-        "switch",
-        &["flotilla-switch", "flotilla-agents"],
-    ),
-    ("flotilla-keeper", "keeper", &["flotilla-keeper"]),
+/// The programs, each with its package and its release profile.
+const PROGRAMS: [(&str, &str, &str); 3] = [
+    (SWITCH, "flotilla-switch", "switch"),
+    ("flotilla-agents", "flotilla-switch", "switch"),
+    ("flotilla-keeper", "flotilla-keeper", "keeper"),
 ];
+/// Every node gets this program, and no traffic passes through it, so it is optimised for size.
+const SWITCH: &str = "flotilla-switch";
 const DEBUG_PROFILE: &str = "nodes-debug";
 const STATIC_LINKING: &str = "-Ctarget-feature=+crt-static";
 const DEBUG_FLAGS: &[&str] = &[STATIC_LINKING];
@@ -69,10 +68,10 @@ fn is_release() -> bool {
     variable("PROFILE") == "release"
 }
 
-/// Writes the programs, which are in the order of [`PACKAGES`]. Missing ones become empty files.
+/// Writes the programs, which are in the order of [`PROGRAMS`]. Missing ones become empty files.
 fn write_all(suffix: &str, programs: Vec<Vec<u8>>) {
     let (out, mut programs) = (PathBuf::from(variable("OUT_DIR")), programs.into_iter());
-    for name in PACKAGES.iter().flat_map(|(_, _, names)| *names) {
+    for (name, ..) in PROGRAMS {
         write(
             &out.join(format!("{name}{suffix}")),
             &programs.next().unwrap_or_default(),
@@ -131,8 +130,8 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
         .expect("a target directory")
         .join("switch");
     let mut programs = Vec::new();
-    for packages in PACKAGES.chunks(if is_release() { 1 } else { PACKAGES.len() }) {
-        let (_, release_profile, _) = packages[0];
+    for batch in PROGRAMS.chunks(if is_release() { 1 } else { PROGRAMS.len() }) {
+        let (first, _, release_profile) = batch[0];
         let (profile, flags) = if is_release() {
             (release_profile, RELEASE_FLAGS)
         } else {
@@ -140,14 +139,21 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
         };
         let mut cargo = Command::new(variable("CARGO"));
         cargo
-            .args(["build", "--quiet", "--bins"])
-            .args(packages.iter().flat_map(|(name, ..)| ["--package", name]))
+            .args(["build", "--quiet"])
+            .args(
+                batch
+                    .iter()
+                    .flat_map(|(name, package, _)| ["--package", package, "--bin", name]),
+            )
             .args(["--profile", profile, "--target", target, "--target-dir"])
             .arg(&target_dir)
             .envs(linker)
             .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
             // The outer build lints these packages.
             .env_remove("RUSTC_WORKSPACE_WRAPPER");
+        if is_release() && first == SWITCH {
+            cargo.env("CARGO_PROFILE_SWITCH_OPT_LEVEL", "s");
+        }
         // `ring` watches it, and would be rebuilt for each profile of the outer build.
         cargo.env_remove("OUT_DIR");
         cargo
@@ -155,8 +161,7 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
             .expect("cargo starts")
             .success()
             .then_some(())?;
-        let names = packages.iter().flat_map(|(_, _, names)| *names);
-        programs.extend(names.map(|name| {
+        programs.extend(batch.iter().map(|(name, ..)| {
             let built = target_dir.join(target).join(profile).join(name);
             fs::read(&built).unwrap_or_else(|error| panic!("{}: {error}", built.display()))
         }));
