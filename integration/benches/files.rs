@@ -1,12 +1,13 @@
-//! Measures `docker compose up -d` for a project that binds 10,000 files from the client.
+//! Measures `docker compose up -d` for projects that bind files from the client: 10,000 read-only files (part `tree`), and 33
+//! writable directories (`binds`).
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use integration::bench::{self, Table};
+use integration::bench::{self, Table, time};
 use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::compose::Project;
@@ -14,18 +15,117 @@ use integration::connect::Connect;
 use integration::lab::Lab;
 
 const ROUNDS: usize = 7;
+const TIMEOUT: Duration = Duration::from_secs(300);
 const FILES: usize = 10_000;
 const FILE: &str = "services: {web: {image: busybox, command: sleep 600, stop_signal: SIGKILL, volumes: ['./site:/site:ro']}}";
 
 fn main() -> ExitCode {
-    bench::in_lab(3, measure)
+    bench::in_lab(3, |table, lab| {
+        if bench::is_selected("tree") {
+            tree(table, lab)?;
+            lab.recover()?;
+        }
+        if bench::is_selected("binds") {
+            binds(table, lab)?;
+        }
+        Ok(())
+    })
 }
 
-fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
+/// Returns the seconds that a Compose command takes.
+fn compose(docker: &Docker, project: &Project<'_>, name: &str, command: &str) -> Result<f64> {
+    let dir = project.dir().display().to_string();
+    let arguments = ["compose", "-p", name, "--project-directory", &dir].into_iter();
+    let started = Instant::now();
+    docker
+        .run(&Vec::from_iter(arguments.chain(command.split(' '))))?
+        .ok()?;
+    Ok(started.elapsed().as_secs_f64())
+}
+
+/// Four services share a directory of 3,500 files, and each binds eight small ones inside it.
+fn binds(table: &mut Table, lab: &Lab) -> Result<()> {
+    let cluster = Cluster::of(&lab.endpoints()[1..], &[])?;
+    cluster.wait_until_measured()?;
+    let connect = Connect::start(cluster.docker(), &[])?;
+    let (engine, remote) = (
+        lab.host(0).client(),
+        Docker::new(connect.socket())?.timeout(TIMEOUT),
+    );
+    let mut times: [Vec<f64>; 4] = Default::default();
+    for round in 0..3 {
+        let name = format!("binds{round}");
+        let project = writable_project(&cluster, &name)?;
+        let only_tree = writable_project(&cluster, "alone")?;
+        let file = "services: {a: {image: busybox, volumes: ['./tree:/tree']}}";
+        only_tree.write("compose.yaml", file)?;
+        only_tree.write("tree/round", &name)?;
+        let transfer = compose(&remote, &only_tree, &format!("alone{round}"), "create")?;
+        let up_and_down = |docker| {
+            let took = compose(docker, &project, &name, "up -d")?;
+            compose(docker, &project, &name, "down").map(|_| took)
+        };
+        let all = [
+            transfer,
+            up_and_down(engine)?,
+            up_and_down(&remote)?,
+            up_and_down(&remote)?,
+        ];
+        times
+            .iter_mut()
+            .zip(all)
+            .for_each(|(times, time)| times.push(time));
+    }
+    let [transfer, plain, first, again] = times.map(|mut it| bench::quantile(&mut it, 0.5));
+    table.part(
+        "33 writable binds, x one engine",
+        ["one engine", "cluster", "ratio"],
+    );
+    table.row(
+        "the transfer of the large directory alone",
+        "",
+        &time(transfer),
+        "",
+    );
+    table.headline(
+        "first up, without the transfer",
+        [&time(plain), &time(first)],
+        (first - transfer) / plain,
+        1.5,
+    )?;
+    table.headline(
+        "up after down, unchanged",
+        [&time(plain), &time(again)],
+        again / plain,
+        1.5,
+    )
+}
+
+/// Returns a project whose content no earlier upload has.
+fn writable_project<'a>(cluster: &'a Cluster, name: &'a str) -> Result<Project<'a>> {
+    let (project, mut file) = (Project::new(cluster, name, "")?, "services:\n".to_owned());
+    for number in 0..3500 {
+        project.write(&format!("tree/{number}"), &format!("{name}{number:9990}"))?;
+    }
+    for service in ["a", "b", "c", "d"] {
+        let mut volumes = vec!["./tree:/tree".to_owned()];
+        for directory in (1..=8).map(|number| format!("{service}{number}")) {
+            project.write(&format!("{directory}/file"), &format!("{name} {directory}"))?;
+            volumes.push(format!("./{directory}:/tree/{directory}"));
+        }
+        file += &format!(
+            "  {service}: {{image: busybox, command: sleep 600, stop_signal: SIGKILL, volumes: {volumes:?}}}\n"
+        );
+    }
+    project.write("compose.yaml", &file)?;
+    Ok(project)
+}
+
+fn tree(table: &mut Table, lab: &Lab) -> Result<()> {
     // The first host is the plain engine. It never reads the files, so it need not have them.
     let cluster = Cluster::of(&lab.endpoints()[1..], &[])?;
     let connect = Connect::start(cluster.docker(), &[])?;
-    let remote = Docker::new(connect.socket())?.timeout(std::time::Duration::from_secs(300));
+    let remote = Docker::new(connect.socket())?.timeout(TIMEOUT);
     let project = Project::new(&cluster, "files", FILE)?;
     for number in 0..FILES {
         project.write(
@@ -33,33 +133,13 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
             &format!("{number:1024}"),
         )?;
     }
-    let dir = project.dir().display().to_string();
-    let up = |docker: &Docker| {
-        let started = Instant::now();
-        docker
-            .run(&[
-                "compose",
-                "-p",
-                "files",
-                "--project-directory",
-                &dir,
-                "up",
-                "-d",
-            ])?
-            .ok()?;
-        Ok(started.elapsed().as_secs_f64())
-    };
+    let up = |docker: &Docker| compose(docker, &project, "files", "up -d");
     let engine = lab.host(0).client();
     table.part(
         "10,000 files of 1 KiB",
         ["one engine", "cluster", "difference (s)"],
     );
-    table.row(
-        "first up",
-        &bench::time(up(engine)?),
-        &bench::time(up(&remote)?),
-        "",
-    );
+    table.row("first up", &time(up(engine)?), &time(up(&remote)?), "");
     let before = (connect.log()?, project.containers()?);
     let times = bench::interleaved(
         ROUNDS,
@@ -69,15 +149,15 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
             Box::new(|| up(&remote)),
         ],
     )?;
-    for (what, time) in [
+    for (what, seconds) in [
         ("unchanged, local manager", times[1]),
         ("unchanged, flotilla connect", times[2]),
     ] {
         table.at_most(
             what,
-            &bench::time(times[0]),
-            &bench::time(time),
-            time - times[0],
+            &time(times[0]),
+            &time(seconds),
+            seconds - times[0],
             1.0,
         );
     }
@@ -85,13 +165,20 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         before == (connect.log()?, project.containers()?),
         "an unchanged project was uploaded or recreated"
     );
-    project.write("site/0/0", &"x".repeat(1024))?;
-    table.row(
-        "up after one file has changed",
-        "",
-        &bench::time(up(&remote)?),
-        "",
-    );
+    let mut edits = 0;
+    let edit_and_up = || {
+        edits += 1;
+        project.write("site/0/0", &format!("{edits:x<1024}"))?;
+        up(&remote)
+    };
+    let restart = || compose(engine, &project, "files", "up -d --force-recreate");
+    let times = bench::interleaved(ROUNDS, &mut [Box::new(restart), Box::new(edit_and_up)])?;
+    table.headline(
+        "one edited file, seconds beyond a restart",
+        [&time(times[0]), &time(times[1])],
+        times[1] - times[0],
+        1.0,
+    )?;
     let log = connect.log()?;
     let sent = log
         .rsplit('(')

@@ -155,13 +155,29 @@ fn speed(table: &mut Table, lab: &Lab, reference: &Pair, actual: &Pair) -> Resul
     )?;
     let ratio = trips[1] / trips[0];
     table.at_most("round trip", &time(trips[0]), &time(trips[1]), ratio, 1.5);
+    let switch = lab
+        .host(0)
+        .docker(&["inspect", "-f", "{{index .HostConfig.Dns 0}}", "ours1"])?;
+    let switch = SocketAddr::new(switch.parse()?, NAMES.port());
     let lookups = interleaved(
         ROUNDS,
         &mut [
-            Box::new(|| look_up(reference)),
-            Box::new(|| look_up(actual)),
+            Box::new(|| look_up(reference, NAMES)),
+            Box::new(|| look_up(actual, NAMES)),
+            Box::new(|| look_up(actual, switch)),
         ],
     )?;
+    bench::summarise(
+        "DNS lookup in an overlay, x swarm mode",
+        lookups[1] / lookups[0],
+        "<= 1.5",
+    )?;
+    table.row(
+        "look-up without the engine's forwarding",
+        "",
+        &time(lookups[2]),
+        "",
+    );
     let millis = lookups[1] * 1e3;
     table.at_most(
         "look-up (ms)",
@@ -297,9 +313,9 @@ fn questions(mut call: impl FnMut() -> Result<usize>) -> Result<f64> {
 }
 
 /// Returns the median time to resolve the container on the other host.
-fn look_up(pair: &Pair) -> Result<f64> {
+fn look_up(pair: &Pair, server: SocketAddr) -> Result<f64> {
     within(&pair.from, || {
-        let socket = client(NAMES, WAIT_TIMEOUT)?;
+        let socket = client(server, WAIT_TIMEOUT)?;
         questions(|| {
             ensure!(finds(&socket, &pair.name)?, "{} has no address", pair.name);
             Ok(0)

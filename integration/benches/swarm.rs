@@ -1,6 +1,7 @@
 //! Swarm mode and Flotilla on the same three real engines, each with a manager on every host.
 //!
-//! `REPLICAS` is the size of the service (default 200).
+//! The parts are `services`, `idle` and `losses`. `REPLICAS` is the size of the service (default 200), and `ROUNDS` the number of
+//! alternating rounds (default 3).
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
@@ -10,8 +11,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use integration::bench::{self, Client, Table, Usage};
-use integration::lab::{Host, Lab};
+use integration::bench::{self, Client, Table, Usage, time};
+use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::managers::Managers;
 use integration::{harness, http};
 use serde_json::{Value, json};
@@ -22,17 +23,20 @@ const FEW: u64 = 6;
 const TIMEOUT: Duration = Duration::from_secs(900);
 /// Lists of hundreds of tasks are expensive, so faster polling would distort the result.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Time over which idle CPU is measured.
-const IDLE: Duration = Duration::from_secs(15);
+/// Time over which idle CPU is measured. It includes one disk check.
+const IDLE: Duration = Duration::from_secs(60);
+/// The unit of the CPU times in `/proc`.
+const TICKS_PER_SECOND: f64 = 100.0;
 
-const ROWS: [&str; 6] = [
-    "deploy (s)",
-    "rolling update, 10 at a time (s)",
-    "follower's host lost: tasks run again (s)",
-    "leader's host lost: a change succeeds (s)",
-    "idle leader: added memory (MB)",
-    "idle leader: added CPU (% of a core)",
-];
+#[derive(Clone, Copy)]
+enum Kind {
+    SwarmMode,
+    Tcp,
+    Ssh,
+}
+
+const KINDS: [Kind; 3] = [Kind::SwarmMode, Kind::Tcp, Kind::Ssh];
+const TRANSPORTS: [&str; 2] = ["TCP", "ssh"];
 
 /// A cluster under test.
 struct Subject<'a> {
@@ -44,31 +48,145 @@ struct Subject<'a> {
 }
 
 fn main() -> ExitCode {
-    bench::in_lab(HOSTS, measure)
+    let mut spec = Spec::hosts(0);
+    spec.hosts = vec![HostSpec::default().ssh(); HOSTS];
+    bench::in_lab_of(&spec, |table, lab| {
+        type Part = fn(&mut Table, &Lab) -> Result<()>;
+        let parts: [(_, Part); 3] = [
+            ("idle", idle_cost),
+            ("services", services),
+            ("losses", losses),
+        ];
+        let mut selected = parts.iter().filter(|(name, _)| bench::is_selected(name));
+        selected.try_for_each(|(_, part)| part(table, lab))
+    })
 }
 
-fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
+fn services(table: &mut Table, lab: &Lab) -> Result<()> {
     let replicas = harness::number("REPLICAS", 200)?;
-    let plain = idle(&[engine_pid(lab.host(0))?])?;
-    let swarm_mode = Subject::swarm_mode(lab)?.run(replicas, plain)?;
-    for host in lab.hosts() {
-        host.docker(&["swarm", "leave", "--force"])?;
-        host.stop_engine()?;
-        host.start_engine()?;
+    let (mut times, mut direct) = (KINDS.map(|_| [Vec::new(), Vec::new()]), Vec::new());
+    for _ in 0..harness::number("ROUNDS", 3)? {
+        direct.push(bench::manual(lab.hosts(), replicas.try_into()?)?);
+        for (kind, [deploys, updates]) in KINDS.into_iter().zip(&mut times) {
+            Subject::with(lab, kind, |subject| {
+                deploys.push(seconds(|| subject.deploy(replicas))?);
+                updates.push(seconds(|| subject.update(replicas))?);
+                subject.remove()
+            })?;
+        }
     }
-    let flotilla = Subject::flotilla(lab)?.run(replicas, plain)?;
+    let [swarm_mode, own @ ..] = times.map(|both| both.map(|mut it| bench::quantile(&mut it, 0.5)));
     table.part(
-        &format!("{replicas} replicas"),
+        &format!("{replicas} replicas, x swarm mode"),
         ["swarm mode", "Flotilla", "ratio"],
     );
-    for ((what, other), here) in ROWS.iter().zip(swarm_mode).zip(flotilla) {
-        let [other, here, ratio] = [other, here, here / other].map(|it| format!("{it:.2}"));
-        table.row(what, &other, &here, &ratio);
+    for (column, what, bound) in [(0, "deploy", 0.9), (1, "update 10 at a time", 0.8)] {
+        for (transport, times) in TRANSPORTS.iter().zip(own) {
+            let (other, here) = (swarm_mode[column], times[column]);
+            table.headline(
+                &format!("{what}, {transport}"),
+                [&time(other), &time(here)],
+                here / other,
+                bound,
+            )?;
+        }
+    }
+    let direct = bench::quantile(&mut direct, 0.5);
+    let ratio = format!("{:.3}", direct / swarm_mode[0]);
+    table.row(
+        "start them directly on the engines",
+        &time(swarm_mode[0]),
+        &time(direct),
+        &ratio,
+    );
+    Ok(())
+}
+
+fn idle_cost(table: &mut Table, lab: &Lab) -> Result<()> {
+    let plain = idle(lab.host(0), None)?;
+    let mut added = Vec::new();
+    for kind in KINDS {
+        let used = Subject::with(lab, kind, |subject| {
+            let leader = subject.leader()?;
+            let manager = subject
+                .managers
+                .as_ref()
+                .and_then(|it| it.manager(leader).pid());
+            idle(lab.host(leader), manager)
+        })?;
+        added.push([0, 1, 2, 3].map(|column| used[column] - plain[column]));
+    }
+    table.part(
+        "idle leader, beyond a plain engine",
+        ["swarm mode", "Flotilla", ""],
+    );
+    for (transport, own) in TRANSPORTS.iter().zip(&added[1..]) {
+        let shown = |column: usize| [added[0][column], own[column]].map(|it| format!("{it:.2}"));
+        for (column, what, bound) in [(0, "memory (MB)", 25.0), (1, "CPU (% of a core)", 0.5)] {
+            let [other, here] = shown(column);
+            table.headline(
+                &format!("{what}, {transport}"),
+                [&other, &here],
+                own[column],
+                bound,
+            )?;
+        }
+        table.row("  of that CPU, the manager's own", "", &shown(2)[1], "");
+        table.row(
+            "  of that memory, without program files",
+            &shown(3)[0],
+            &shown(3)[1],
+            "",
+        );
+    }
+    Ok(())
+}
+
+fn losses(table: &mut Table, lab: &Lab) -> Result<()> {
+    let measure = |kind| {
+        Subject::with(lab, kind, |subject| {
+            Ok([subject.lose_follower()?, subject.lose_leader()?])
+        })
+    };
+    let (swarm_mode, own) = (measure(Kind::SwarmMode)?, measure(Kind::Tcp)?);
+    table.part("a host loses power", ["swarm mode", "Flotilla", "ratio"]);
+    let rows = [
+        "a follower's: until tasks run again",
+        "the leader's: until a change succeeds",
+    ];
+    for ((what, other), here) in rows.iter().zip(swarm_mode).zip(own) {
+        table.row(
+            what,
+            &time(other),
+            &time(here),
+            &format!("{:.3}", here / other),
+        );
     }
     Ok(())
 }
 
 impl<'a> Subject<'a> {
+    /// Measures a new cluster, and restarts the engines afterwards.
+    fn with<T>(
+        lab: &'a Lab,
+        kind: Kind,
+        measure: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let result = measure(&mut match kind {
+            Kind::SwarmMode => Self::swarm_mode(lab)?,
+            Kind::Tcp => Self::flotilla(lab, Managers::start(lab, HOSTS)?)?,
+            Kind::Ssh => Self::flotilla(lab, Managers::start_over_ssh(lab, HOSTS)?)?,
+        })?;
+        lab.each(|host| {
+            if matches!(kind, Kind::SwarmMode) {
+                host.docker(&["swarm", "leave", "--force"])?;
+            }
+            host.stop_engine()?;
+            host.start_engine()
+        })?;
+        Ok(result)
+    }
+
     fn swarm_mode(lab: &'a Lab) -> Result<Self> {
         let (first, others) = lab.hosts().split_first().context("no hosts")?;
         first.docker(&["swarm", "init", "--advertise-addr", first.address()])?;
@@ -84,40 +202,13 @@ impl<'a> Subject<'a> {
         })
     }
 
-    fn flotilla(lab: &'a Lab) -> Result<Self> {
-        let managers = Managers::start(lab, HOSTS)?;
+    fn flotilla(lab: &'a Lab, managers: Managers<'a>) -> Result<Self> {
         Client::connect(&managers.unix(0))?.request("POST", "/swarm/init", b"{}", 200)?;
         Ok(Self {
             lab,
             endpoints: (0..HOSTS).map(|index| managers.unix(index)).collect(),
             managers: Some(managers),
         })
-    }
-
-    /// Returns the values of [`ROWS`]. `plain` is the idle memory and CPU of an engine outside a cluster.
-    fn run(mut self, replicas: u64, plain: [f64; 2]) -> Result<[f64; 6]> {
-        let leader = self.leader()?;
-        let manager = self
-            .managers
-            .as_ref()
-            .and_then(|it| it.manager(leader).pid());
-        let pids: Vec<_> = manager
-            .into_iter()
-            .chain([engine_pid(self.lab.host(leader))?])
-            .collect();
-        let [memory, cpu] = idle(&pids)?;
-        let deploy = seconds(|| self.deploy(replicas))?;
-        let update = seconds(|| self.update(replicas))?;
-        self.remove()?;
-        let (host_loss, leader_loss) = (self.lose_follower()?, self.lose_leader()?);
-        Ok([
-            deploy,
-            update,
-            host_loss,
-            leader_loss,
-            memory - plain[0],
-            cpu - plain[1],
-        ])
     }
 
     fn get(&self, manager: usize, path: &str) -> Result<Vec<Value>> {
@@ -256,32 +347,56 @@ fn spec(name: &str, replicas: u64, run: u64) -> Vec<u8> {
     spec.to_string().into()
 }
 
-/// Returns the resident megabytes of these processes, and the percent of a core that they use.
-fn idle(pids: &[u32]) -> Result<[f64; 2]> {
-    let usage = || {
-        pids.iter().try_fold([0.0; 2], |[bytes, cpu], pid| {
-            let usage = Usage::of(*pid)?;
-            anyhow::Ok([bytes + usage.resident_bytes as f64, cpu + usage.cpu_seconds])
-        })
+/// Returns the resident megabytes of a host's engine and manager, the percent of a core that all its processes use, the
+/// manager's part of that, and the megabytes without program files.
+fn idle(host: &Host, manager: Option<u32>) -> Result<[f64; 4]> {
+    let cpu_seconds = || {
+        let all: f64 = processes(host)?
+            .into_iter()
+            .filter_map(cpu_with_children)
+            .sum();
+        let own = manager.map(Usage::of).transpose()?;
+        anyhow::Ok([all, own.map_or(0.0, |it| it.cpu_seconds)])
     };
     // Let the work of the startup end.
-    sleep(IDLE / 3);
-    let [_, before] = usage()?;
+    sleep(IDLE / 6);
+    let before = cpu_seconds()?;
     sleep(IDLE);
-    let [bytes, after] = usage()?;
-    Ok([bytes / 1e6, (after - before) / IDLE.as_secs_f64() * 100.0])
-}
-
-/// Finds the `dockerd` in a host's network namespace.
-fn engine_pid(host: &Host) -> Result<u32> {
-    let namespace = fs::read_link(format!("/proc/{}/ns/net", host.first_pid()?))?;
+    let after = cpu_seconds()?;
+    let [all, own] = [0, 1].map(|at| (after[at] - before[at]) / IDLE.as_secs_f64() * 100.0);
     let is_engine = |pid: &u32| {
         fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "dockerd")
-            && fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|it| it == namespace)
     };
+    let engine = processes(host)?
+        .into_iter()
+        .find(is_engine)
+        .context("the host runs no engine")?;
+    let mut megabytes = [0.0; 2];
+    for pid in manager.into_iter().chain([engine]) {
+        let usage = Usage::of(pid)?;
+        megabytes[0] += usage.resident_bytes as f64 / 1e6;
+        megabytes[1] += usage.anonymous_bytes as f64 / 1e6;
+    }
+    Ok([megabytes[0], all, own, megabytes[1]])
+}
+
+/// Returns the processes in a host's network namespace: the engine's, the manager's, and both ends of ssh.
+fn processes(host: &Host) -> Result<Vec<u32>> {
+    let namespace = fs::read_link(format!("/proc/{}/ns/net", host.first_pid()?))?;
+    let is_inside =
+        |pid: &u32| fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|it| it == namespace);
     let entries = fs::read_dir("/proc")?.flatten();
-    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.find(is_engine).context("the host runs no engine")
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    Ok(pids.filter(is_inside).collect())
+}
+
+/// Returns the CPU seconds of a process and of its children that have ended.
+fn cpu_with_children(pid: u32) -> Option<f64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
+    times
+        .map(|ticks| Some(ticks.parse::<f64>().ok()? / TICKS_PER_SECOND))
+        .sum()
 }
 
 fn until(what: &str, mut is_met: impl FnMut() -> Result<bool>) -> Result<()> {

@@ -204,6 +204,12 @@ impl Flotilla {
         self.program = program;
     }
 
+    /// Puts a directory first in its `PATH`.
+    pub fn prefer_programs(&mut self, programs: &Path) {
+        let inherited = std::env::var("PATH").unwrap_or_default();
+        self.programs = Some(format!("{}:{inherited}", programs.display()).into());
+    }
+
     /// Returns the command that starts it, without its arguments.
     fn command(&self) -> Result<Command> {
         let program = self.program.clone().map_or_else(binary, Ok)?;

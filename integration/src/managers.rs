@@ -43,8 +43,16 @@ pub struct Managers<'lab> {
     lab: &'lab Lab,
     all: Vec<Flotilla>,
     dockers: Vec<Docker>,
+    setup: Setup,
+}
+
+/// How managers relate to their engines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Setup {
+    Tcp,
     /// Their engines see their files.
-    are_programs: bool,
+    Programs,
+    Ssh,
 }
 
 impl<'lab> Managers<'lab> {
@@ -59,25 +67,30 @@ impl<'lab> Managers<'lab> {
         count: usize,
         prepare: impl FnMut(usize, &mut Flotilla) -> Result<()>,
     ) -> Result<Self> {
-        Self::start_any(lab, count, false, prepare)
+        Self::start_any(lab, count, Setup::Tcp, prepare)
     }
 
     /// Like [`Self::start`], but tasks can bind their sockets. See [`Flotilla::start_as_program_of`].
     pub fn start_as_programs(lab: &'lab Lab, count: usize) -> Result<Self> {
-        Self::start_any(lab, count, true, |_, _| Ok(()))
+        Self::start_any(lab, count, Setup::Programs, |_, _| Ok(()))
+    }
+
+    /// Like [`Self::start`], but they reach the engines over ssh.
+    pub fn start_over_ssh(lab: &'lab Lab, count: usize) -> Result<Self> {
+        Self::start_any(lab, count, Setup::Ssh, |_, _| Ok(()))
     }
 
     fn start_any(
         lab: &'lab Lab,
         count: usize,
-        are_programs: bool,
+        setup: Setup,
         mut prepare: impl FnMut(usize, &mut Flotilla) -> Result<()>,
     ) -> Result<Self> {
         let mut managers = Self {
             lab,
             all: Vec::new(),
             dockers: Vec::new(),
-            are_programs,
+            setup,
         };
         for index in 0..count {
             let mut manager = managers.prepared(index)?;
@@ -101,15 +114,21 @@ impl<'lab> Managers<'lab> {
         ];
         let mut engines = Vec::new();
         match (0..self.all.len()).find(|&other| self.runs(other)) {
+            None if self.setup == Setup::Ssh => {
+                engines.extend(self.lab.hosts().iter().map(Host::ssh))
+            }
             None => engines = self.lab.endpoints(),
             Some(other) => arguments.extend(invitation(&self.unix(other))?),
         }
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        if self.are_programs {
+        if self.setup == Setup::Programs {
             return Flotilla::prepared_on(host, &engines, &arguments);
         }
         let mut manager = Flotilla::prepared(&engines, &arguments)?;
         manager.move_beside(host)?;
+        if self.setup == Setup::Ssh {
+            manager.prefer_programs(&self.lab.ssh()?.path());
+        }
         Ok(manager)
     }
 

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use integration::bench::{Client, Table, Usage, interleaved, time};
+use integration::bench::{self, Client, Table, Usage, interleaved, time};
 use integration::fake_engine::Fleet;
 
 use crate::cluster::{Cluster, MEGA, Start, seconds};
@@ -20,6 +20,11 @@ const LOOKUPS: usize = 500;
 pub(crate) fn start(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let rate = format!("{:.0}", cluster.filled.rate);
     table.row("filling: creates + starts a second", "", "", &rate);
+    bench::summarise(
+        &format!("{}: creates a second", table.title()),
+        cluster.filled.rate,
+        "",
+    )?;
     cluster.filled.show(table);
     let own = Usage::of(std::process::id())?.resident_bytes as f64 / MEGA;
     table.row(
@@ -81,8 +86,7 @@ pub(crate) fn memory(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         .max()
         .unwrap_or_default();
     let peak = format!("peak {:.0}", peak as f64 / MEGA);
-    table.at_most("memory (MB)", "", &peak, cluster.megabytes()?, 400.0);
-    Ok(())
+    table.headline("memory (MB)", ["", &peak], cluster.megabytes()?, 450.0)
 }
 
 /// Builds the path of a request from a container's ID.

@@ -20,6 +20,8 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub struct Usage {
     /// Resident memory now.
     pub resident_bytes: u64,
+    /// The part of it that no file backs, so that the kernel cannot drop it.
+    pub anonymous_bytes: u64,
     /// Peak resident memory.
     pub peak_bytes: u64,
     /// CPU time since its start, in seconds.
@@ -109,6 +111,7 @@ impl Usage {
         let (user, system) = ticks(11).zip(ticks(12)).context("/proc shows no times")?;
         Ok(Self {
             resident_bytes: kilobytes("VmRSS")? * 1024,
+            anonymous_bytes: kilobytes("RssAnon")? * 1024,
             peak_bytes: kilobytes("VmHWM")? * 1024,
             cpu_seconds: (user + system) / TICKS_PER_SECOND,
         })

@@ -10,6 +10,7 @@ mod manager;
 mod manual;
 
 use std::fs;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -44,15 +45,38 @@ pub fn main(bench: impl FnOnce(&mut Table) -> Result<()>) -> ExitCode {
 /// Runs a benchmark on real engines, or skips it if this machine cannot run a lab.
 #[must_use]
 pub fn in_lab(hosts: usize, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) -> ExitCode {
+    in_lab_of(&Spec::hosts(hosts), bench)
+}
+
+/// Like [`in_lab`], with these hosts.
+#[must_use]
+pub fn in_lab_of(spec: &Spec, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) -> ExitCode {
     main(|table| {
         if let Some(reason) = lab::unavailable() {
             println!("not measured: {reason}");
             return Ok(());
         }
-        let lab = Lab::start(&Spec::hosts(hosts))?;
+        let lab = Lab::start(spec)?;
         bench(table, &lab)?;
         lab.end()
     })
+}
+
+/// Returns true if the arguments name this part of a benchmark, or none.
+#[must_use]
+pub fn is_selected(part: &str) -> bool {
+    let arguments = std::env::args().skip(1);
+    let selected: Vec<_> = arguments.filter(|it| !it.starts_with('-')).collect();
+    selected.is_empty() || selected.iter().any(|it| it == part)
+}
+
+/// Adds a row to the table that `.ci/bench` prints at its end.
+pub fn summarise(what: &str, value: f64, goal: &str) -> Result<()> {
+    let Some(path) = std::env::var_os("BENCH_SUMMARY") else {
+        return Ok(());
+    };
+    let mut file = fs::File::options().append(true).open(path)?;
+    Ok(writeln!(file, "{what:<76} {value:>9.2}  {goal}")?)
 }
 
 /// A part of a benchmark.
@@ -70,7 +94,7 @@ pub fn in_parts(parts: &[(&str, Part)], prepare: fn(&Lab, &Cluster) -> Result<()
             "the parts are {known:?}"
         );
         for (name, part) in parts {
-            if selected.is_empty() || selected.iter().any(|it| it == name) {
+            if is_selected(name) {
                 lab.recover()?;
                 let mut cluster = Cluster::over(lab)?;
                 prepare(lab, &cluster)?;
@@ -114,6 +138,12 @@ impl Table {
         );
     }
 
+    /// Returns the title of the current section.
+    #[must_use]
+    pub fn title(&self) -> &str {
+        &self.part
+    }
+
     /// A row without a bound.
     pub fn row(&mut self, what: &str, one: &str, other: &str, result: &str) {
         println!("{what:<44} {one:>14} {other:>14} {result:>10}");
@@ -144,6 +174,16 @@ impl Table {
         self.part(title, [ways[0], ways[1], "ratio"]);
         self.at_most("time", &time(one), &time(other), other / one, bound);
         Ok(())
+    }
+
+    /// A row with an upper bound that is also in the summary, under the title of its part.
+    pub fn headline(&mut self, what: &str, shown: [&str; 2], value: f64, bound: f64) -> Result<()> {
+        self.at_most(what, shown[0], shown[1], value, bound);
+        summarise(
+            &format!("{}: {what}", self.part),
+            value,
+            &format!("<= {bound}"),
+        )
     }
 
     fn judged(
