@@ -29,6 +29,7 @@
 mod agents;
 mod autoscaling;
 mod background;
+mod channel_body;
 mod cleanup;
 mod containers;
 mod deploys;

@@ -5,13 +5,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use flotilla_model::Digest;
 use flotilla_model::files::Hasher;
-use flotilla_transport::{Body, BoxError};
-use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
+use flotilla_transport::Body;
+use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
 
-use crate::Error;
+use crate::{Error, channel_body};
 
 /// Timeout for a stream without progress.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,7 +24,7 @@ pub(super) struct Reader {
 
 /// Produces a body. Unless it is finished, the body ends with an error.
 pub(super) struct Writer {
-    frames: mpsc::Sender<Option<Bytes>>,
+    frames: channel_body::Sender,
     buffered: BytesMut,
 }
 
@@ -114,22 +112,9 @@ impl Reader {
 
 impl Writer {
     pub(super) fn new() -> (Self, Body) {
-        let (frames, mut receiver) = mpsc::channel(2);
-        let stream = futures_util::stream::poll_fn(move |context| {
-            receiver
-                .poll_recv(context)
-                .map(|frame: Option<Option<Bytes>>| match frame {
-                    Some(frame) => frame.map(|data| Ok(Frame::data(data))),
-                    None => Some(Err(BoxError::from("the sender has failed"))),
-                })
-        });
-        (
-            Self {
-                frames,
-                buffered: BytesMut::new(),
-            },
-            StreamBody::new(stream).boxed_unsync(),
-        )
+        let (frames, body) = channel_body::channel(2);
+        let buffered = BytesMut::new();
+        (Self { frames, buffered }, body)
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {

@@ -15,15 +15,12 @@ use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_planner::layers::{self, Base, Selection};
 use flotilla_planner::view::Image;
-use flotilla_transport::BoxError;
-use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
 
 use super::layer_filter::Filter;
 use super::saves::{Origin, Save, SaveError, Saves};
 use super::transfer::{Reason, load};
+use crate::channel_body;
 
 /// From Docker 25 on, an archive names its files by their digests.
 const NAMES_BY_DIGEST: ApiVersion = ApiVersion::new(1, 44);
@@ -56,9 +53,6 @@ pub(super) struct ImageCopy<'a> {
     /// Counts the bytes that the target has been sent.
     pub(super) sent: &'a AtomicU64,
 }
-
-/// The parts of the target's request. `None` ends it; without that, it fails.
-type Output = mpsc::Sender<Option<Bytes>>;
 
 impl Copier {
     pub(super) async fn copy(&self, copy: &ImageCopy<'_>) -> Result<(), Failure> {
@@ -147,15 +141,7 @@ impl ImageCopy<'_> {
         let mut save = saves.open(&self.origin);
         // The target is not disturbed if the source refuses.
         let first = save.next().await.map_err(Failure::Source)?;
-        let (output, mut parts) = mpsc::channel(1);
-        let body = futures_util::stream::poll_fn(move |context| {
-            parts
-                .poll_recv(context)
-                .map(|part: Option<Option<Bytes>>| match part {
-                    Some(part) => part.map(|bytes| Ok(Frame::data(bytes))),
-                    None => Some(Err(BoxError::from("the source has failed"))),
-                })
-        });
+        let (output, body) = channel_body::channel(1);
         let sending = async {
             self.send(saves, (save, first), filter, &output).await?;
             drop(output.send(None).await);
@@ -164,7 +150,7 @@ impl ImageCopy<'_> {
         tokio::select! {
             biased;
             failed = sending => failed,
-            loaded = load(self.target, StreamBody::new(body).boxed_unsync()) => loaded.map_err(Failure::Target),
+            loaded = load(self.target, body) => loaded.map_err(Failure::Target),
         }
     }
 
@@ -174,7 +160,7 @@ impl ImageCopy<'_> {
         saves: &Arc<Saves>,
         (mut save, mut part): (Save, Option<Bytes>),
         mut filter: Option<&mut Filter>,
-        output: &Output,
+        output: &channel_body::Sender,
     ) -> Result<(), Failure> {
         loop {
             let is_end = part.is_none();
