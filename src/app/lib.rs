@@ -32,6 +32,9 @@ pub use switch_image::built_in_switch_image;
 ///
 /// It is neither generic nor `async`, so that none of the program is compiled again in the binary crate.
 pub fn main(commit: &str) -> ExitCode {
+    // Partly filled huge pages waste memory, and those that exist before this call stay. It fails harmlessly on kernels
+    // without them.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let build = Build::at(commit);
     // Only a manager runs this command, so it is in neither the help nor the completions.
     let result = match std::env::args_os()
@@ -72,8 +75,6 @@ fn serve(config: Config, build: Build) -> anyhow::Result<()> {
     for warning in &config.warnings {
         tracing::warn!(%warning, "a setting is ignored");
     }
-    // Partly filled huge pages waste memory with many engines. The call fails harmlessly on kernels without them.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
