@@ -76,7 +76,8 @@ pub(super) enum Command {
     FinishCreate {
         request: RequestId,
         container: ContainerId,
-        details: Details,
+        /// Boxed, because the queue of each node has room for 32 commands.
+        details: Box<Details>,
         /// The containers that it links, by name or ID.
         linked: Vec<String>,
         done: oneshot::Sender<()>,
@@ -754,7 +755,7 @@ impl Creation {
         end(self.permit.take(), |done| Command::FinishCreate {
             request,
             container,
-            details,
+            details: Box::new(details),
             linked,
             done,
         })

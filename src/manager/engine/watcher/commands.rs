@@ -50,7 +50,7 @@ impl Watcher {
                 linked,
                 done,
             } => {
-                self.event_facts.entry(container).or_default().details = Some(details);
+                self.event_facts.entry(container).or_default().details = Some(*details);
                 let done = Arc::new(done);
                 let linked = self.resolve_on_node(&linked);
                 self.refresh_linked(linked, Some(&done));
@@ -125,7 +125,7 @@ impl Watcher {
                 done,
                 ..
             } => {
-                self.event_facts.entry(container).or_default().details = Some(details);
+                self.event_facts.entry(container).or_default().details = Some(*details);
                 self.sync_waiters.push(Arc::new(done));
             }
             Command::Finish { last, done, .. } => {

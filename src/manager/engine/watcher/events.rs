@@ -13,7 +13,7 @@ use api_compat::json::edit::Edit;
 use api_compat::json::view::Malformed;
 use api_compat::swarm::task_files;
 use api_compat::system::event::Event;
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use flotilla_model::inventory::{Container, OomKill, is_keepers_volume};
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_runtime::clock;
@@ -143,7 +143,8 @@ impl Watcher {
                     team.as_deref(),
                     at.saturating_sub(self.clock_ahead_nanos),
                     tag,
-                    line.into(),
+                    // Copied, because the buffer may be twice as long as the line.
+                    Bytes::copy_from_slice(&line),
                 );
             }
             Err(error) => tracing::warn!(%error, "cannot render an engine event"),

@@ -12,6 +12,7 @@ mod cluster_networks;
 mod container;
 mod evidence;
 mod facts;
+mod id_index;
 mod images;
 mod list_item;
 mod lists;
@@ -35,6 +36,7 @@ use api_compat::extensions::labels;
 use crate::generic::GenericUsage;
 use crate::{ContainerId, NetworkId, NodeId, PublishedPort};
 use container::{image_hash, label_hash};
+use id_index::IdIndex;
 
 pub use flotilla_protocol::keeper::is_own_volume as is_keepers_volume;
 
@@ -71,10 +73,11 @@ pub struct Inventory {
     containers: BTreeMap<ContainerId, Arc<Container>>,
     order: BTreeSet<SortKey>,
     running: BTreeSet<SortKey>,
-    names: HashMap<Box<str>, Holders>,
+    /// Unmanaged containers of several nodes may share a name.
+    names: IdIndex<Box<str>>,
     /// Names from links, each with the linked container. The name begins with the linking one's.
     links: BTreeSet<(Box<str>, ContainerId)>,
-    labels: HashMap<u64, BTreeSet<ContainerId>>,
+    labels: IdIndex<u64>,
     /// The number of containers created from each tag, by its hash.
     tags: HashMap<u64, usize>,
     totals: BTreeMap<NodeId, NodeTotals>,
@@ -84,14 +87,6 @@ pub struct Inventory {
     pub outage: Outage,
     /// The containers that engines have reported as removed, the newest last.
     destroyed: VecDeque<ContainerId>,
-}
-
-/// The containers with one name. There is nearly always one, which costs no allocation.
-#[derive(Debug)]
-enum Holders {
-    One(ContainerId),
-    /// Unmanaged containers of several nodes may share a name.
-    Many(Vec<ContainerId>),
 }
 
 /// Nodes.
@@ -183,22 +178,13 @@ impl Inventory {
         self.order.remove(&order_of(&container));
         self.running.remove(&order_of(&container));
         for name in &container.names {
-            if let Some(holders) = self.names.get_mut(name)
-                && holders.drop_and_is_empty(id)
-            {
-                self.names.remove(name);
-            }
+            self.names.remove(name, id);
         }
         for link in &container.links {
             self.links.remove(&(link.clone(), *id));
         }
         for hash in &container.labels {
-            if let Some(ids) = self.labels.get_mut(hash) {
-                ids.remove(id);
-                if ids.is_empty() {
-                    self.labels.remove(hash);
-                }
-            }
+            self.labels.remove(hash, id);
         }
         if let Some(count) = self.tags.get_mut(&container.tag) {
             *count -= 1;
@@ -233,15 +219,12 @@ impl Inventory {
             self.running.insert(order_of(&container));
         }
         for name in &container.names {
-            self.names
-                .entry(name.clone())
-                .and_modify(|holders| holders.add(id))
-                .or_insert(Holders::One(id));
+            self.names.insert(name.clone(), id);
         }
         let links = container.links.iter();
         self.links.extend(links.map(|link| (link.clone(), id)));
         for hash in &container.labels {
-            self.labels.entry(*hash).or_default().insert(id);
+            self.labels.insert(*hash, id);
         }
         *self.tags.entry(container.tag).or_default() += 1;
         self.totals
@@ -316,12 +299,7 @@ impl Inventory {
 
     /// Returns the containers with exactly this name, on any node.
     pub fn named(&self, name: &str) -> Vec<Arc<Container>> {
-        let ids: &[ContainerId] = match self.names.get(name) {
-            None => &[],
-            Some(Holders::One(id)) => std::slice::from_ref(id),
-            Some(Holders::Many(ids)) => ids,
-        };
-        self.all_of(ids)
+        self.all_of(self.names.get(name))
     }
 
     /// Returns all containers, or only the running ones, newest first.
@@ -350,12 +328,7 @@ impl Inventory {
         let mut found: Vec<_> = if key == labels::NODE {
             self.on_nodes_named(value).collect()
         } else {
-            self.all_of(
-                self.labels
-                    .get(&label_hash(key, value))
-                    .into_iter()
-                    .flatten(),
-            )
+            self.all_of(self.labels.get(&label_hash(key, value)))
         };
         found.sort_by_key(|c| order_of(c));
         found
@@ -447,8 +420,7 @@ impl Inventory {
 
     /// Returns the superseded containers of `node`.
     pub fn superseded_on(&self, node: &NodeId) -> Vec<Arc<Container>> {
-        let ids = self.labels.get(&label_hash(labels::SUPERSEDED, None));
-        let mut all = self.all_of(ids.into_iter().flatten());
+        let mut all = self.all_of(self.labels.get(&label_hash(labels::SUPERSEDED, None)));
         all.retain(|container| container.superseded.is_some() && container.host.id == *node);
         all
     }
@@ -552,27 +524,6 @@ fn prefix_range(prefix: &str) -> Option<(ContainerId, ContainerId)> {
         text.parse::<ContainerId>().ok()
     };
     Some((fill('0')?, fill('f')?))
-}
-
-impl Holders {
-    fn add(&mut self, id: ContainerId) {
-        match self {
-            Self::One(first) if *first == id => {}
-            Self::One(first) => *self = Self::Many(vec![*first, id]),
-            Self::Many(ids) if ids.contains(&id) => {}
-            Self::Many(ids) => ids.push(id),
-        }
-    }
-
-    fn drop_and_is_empty(&mut self, id: &ContainerId) -> bool {
-        match self {
-            Self::One(only) => only == id,
-            Self::Many(ids) => {
-                ids.retain(|other| other != id);
-                ids.is_empty()
-            }
-        }
-    }
 }
 
 #[cfg(test)]
