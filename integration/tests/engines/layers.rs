@@ -34,7 +34,10 @@ pub(crate) fn suite() -> Suite {
             stored_differently,
         ),
         case("a_service_with_a_digest_runs_on_the_other_store", pinned),
-        case("an_update_reads_its_image_once_for_all_batches", update),
+        case(
+            "an_update_reads_its_image_once_for_each_kind_of_store",
+            update,
+        ),
         case("compose_sends_an_image_ahead_to_all_replicas", compose),
     ];
     Suite::new("layers", spec.and(HostSpec::old()), cases)
@@ -151,7 +154,7 @@ fn update(lab: &Lab) -> Result<()> {
     let [_, before] = source.traffic()?;
     cluster.ok("service update -d --no-resolve-image --image ahead:1 web")?;
     until_all_have(hosts, "ahead:1")?;
-    // A node with containerd's store may need a second read, if it has stored busybox differently.
+    // One target has the classic store and two have containerd's, so a read for each would send three times the size.
     let sent = usize::try_from(source.traffic()?[1] - before)?;
     ensure!(sent < 3 * BASE_BYTES, "the source has sent {sent} bytes");
     cluster.ok("service rm web").map(drop)

@@ -1,12 +1,15 @@
 //! Counts the engine requests that each client request causes, to bound its cost.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
-use integration::counter::{Counter, WITHOUT_SAMPLING};
+use integration::counter::{Counter, Moment, WITHOUT_SAMPLING, Watcher};
 use integration::harness::{Case, Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::wait;
@@ -44,6 +47,11 @@ fn cases() -> Vec<Case> {
             "writable_binds_share_helpers_and_stay_on_their_node",
             writable_binds,
         ),
+        case(
+            "a_projects_creates_test_for_writes_at_once",
+            concurrent_tests,
+        ),
+        case("a_listing_that_is_left_behind_is_removed", left_behind),
         case("an_edit_sends_only_its_file_to_the_node", edited_file),
         case("containerds_store_lists_its_images_once", listed_once),
     ]
@@ -204,9 +212,75 @@ fn writable_binds(lab: &Lab) -> Result<()> {
     ensure!(!output.contains("has written to it"), "{output}");
     // A change that keeps the size is found too.
     project.ok("exec app sh -c 'printf y | dd of=/d0/large bs=1 seek=5000000 conv=notrunc'")?;
-    // The manager also asks the client for its edits, and each repetition of the create tests again.
-    let output = up(8)?;
+    // The written directory is tested again after the others are uploaded, and a helper reads the list for the client's edits.
+    let output = up(6)?;
     ensure!(output.matches("has written to it").count() == 1, "{output}");
+    project.ok("down").map(drop)
+}
+
+/// Two services share one directory, and each has another. No helper's download is answered until both have begun one.
+fn concurrent_tests(lab: &Lab) -> Result<()> {
+    let (is_armed, downloads) = (
+        Arc::new(AtomicBool::new(false)),
+        Mutex::new(BTreeSet::new()),
+    );
+    let has_waited_in_vain = Arc::new(AtomicBool::new(false));
+    let (armed, in_vain) = (Arc::clone(&is_armed), Arc::clone(&has_waited_in_vain));
+    let watcher: Watcher = Arc::new(move |moment, request| {
+        let is_download = request.starts_with("GET ") && request.ends_with("/archive");
+        if moment == Moment::Arrived && is_download && armed.load(Ordering::SeqCst) {
+            let helpers = || downloads.lock().expect("no panic");
+            helpers().insert(request.to_owned());
+            let waited = wait::until("a second helper", WAIT_TIMEOUT, || {
+                Ok((helpers().len() > 1).then_some(()))
+            });
+            in_vain.fetch_or(waited.is_err(), Ordering::SeqCst);
+            armed.store(false, Ordering::SeqCst);
+        }
+        true
+    });
+    let counter = Counter::watched(&lab.host(0).tcp(), watcher)?;
+    let cluster = Cluster::of(&[counter.endpoint()], &[])?;
+    let service = |name| {
+        format!("{name}: {{image: busybox, volumes: ['./shared:/shared', './{name}:/own']}}")
+    };
+    let file = format!("services: {{{}, {}}}", service("a"), service("b"));
+    let project = Project::new(&cluster, "concurrent", &file)?;
+    for directory in ["shared", "a", "b"] {
+        project.write(&format!("{directory}/file"), directory)?;
+    }
+    project.ok("create")?;
+    project.ok("down")?;
+    is_armed.store(true, Ordering::SeqCst);
+    project.ok("create")?;
+    ensure!(!is_armed.load(Ordering::SeqCst), "nothing was downloaded");
+    ensure!(
+        !has_waited_in_vain.load(Ordering::SeqCst),
+        "the creates took turns"
+    );
+    project.ok("down").map(drop)
+}
+
+/// The manager's removal of the container that has listed a large directory never reaches the engine.
+fn left_behind(lab: &Lab) -> Result<()> {
+    const NAME: &str = "flotilla-switch-files-";
+    let host = lab.host(0);
+    let watcher: Watcher =
+        Arc::new(|_, request| !(request.starts_with("DELETE ") && request.contains(NAME)));
+    let counter = Counter::watched(&host.tcp(), watcher)?;
+    let cluster = Cluster::of(&[counter.endpoint()], &[])?;
+    cluster.wait_until_measured()?;
+    let file = "services: {app: {image: busybox, volumes: ['./data:/data']}}";
+    let project = Project::new(&cluster, "left", file)?;
+    project.write("data/large", &"x".repeat(6 << 20))?;
+    for command in ["create", "down", "create"] {
+        project.ok(command)?;
+    }
+    let left = || host.docker(&["ps", "-aq", "--filter", &format!("name={NAME}")]);
+    ensure!(!left()?.is_empty(), "the node has not listed the directory");
+    wait::until("the container to be removed", 3 * WAIT_TIMEOUT, || {
+        Ok(left()?.is_empty().then_some(()))
+    })?;
     project.ok("down").map(drop)
 }
 

@@ -86,6 +86,30 @@ impl Containers {
             let client = report
                 .and_then(|it| it.description.as_ref())
                 .unwrap_or(&unknown);
+            let stored_data = || {
+                self.core
+                    .view(|view| stored::data_for(view, owner.as_ref(), project.as_ref()))
+            };
+            let mut facts = Facts {
+                detached: BTreeSet::new(),
+                binds: if has_paths { &binds } else { &[] },
+                project: project.as_ref(),
+                client,
+                data: &stored_data(),
+                setting: self.core.cluster().policy().missing_bind,
+                cluster: self.core.cluster_id(),
+                is_single_node,
+                team: team.as_deref(),
+            };
+            // The tests for writes take longest, so they run before this create's turn, which reuses their results.
+            if let Some(report) = report.filter(|_| self.edit_handling(&input) != LocalEdits::Push)
+            {
+                let mounts = facts.to_test_for_writes(report);
+                self.files
+                    .written_among(&Vec::from_iter(&mounts), began)
+                    .await?;
+            }
+
             // Compose creates containers concurrently, and each must see where the earlier ones have gone.
             let _lock = match project
                 .as_ref()
@@ -94,20 +118,8 @@ impl Containers {
                 Some(project) => Some(self.bind_locks.lock(project.name.clone()).await),
                 None => None,
             };
-
-            let mut facts = Facts {
-                detached: BTreeSet::new(),
-                binds: if has_paths { &binds } else { &[] },
-                project: project.as_ref(),
-                client,
-                data: &self
-                    .core
-                    .view(|view| stored::data_for(view, owner.as_ref(), project.as_ref())),
-                setting: self.core.cluster().policy().missing_bind,
-                cluster: self.core.cluster_id(),
-                is_single_node,
-                team: team.as_deref(),
-            };
+            let data = stored_data();
+            facts.data = &data;
             for mount in facts.inside_stored_data() {
                 if self.files.lacks_subpath(&mount).await?
                     && (!facts.client_has(&mount.origin.source)
@@ -202,10 +214,7 @@ impl Containers {
             .await;
         }
         let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
-        let handling = edits::handling(
-            self.core.cluster().policy(),
-            input.wanted.label(labels::LOCAL_EDITS),
-        );
+        let handling = self.edit_handling(&input);
         for mount in &mut plan.mounts {
             mount.pushes_edits = handling == LocalEdits::Push && mount.storage == Storage::Data;
         }
@@ -244,6 +253,11 @@ impl Containers {
         Ok(created)
     }
 
+    fn edit_handling(&self, input: &CreateInput<'_>) -> LocalEdits {
+        let label = input.wanted.label(labels::LOCAL_EDITS);
+        edits::handling(self.core.cluster().policy(), label)
+    }
+
     pub(super) fn expect_description(
         &self,
         report: Option<&Report>,
@@ -273,8 +287,13 @@ impl Containers {
         }
         let may_be_written =
             |it: &&FileMount| is_on_client(it) && it.version.is_none() && !it.pushes_edits;
-        let undecided = Vec::from_iter(plan.mounts.iter().filter(may_be_written));
-        let written = self.files.written_among(&undecided, began).await?;
+        let (known, undecided): (Vec<_>, Vec<_>) = plan
+            .mounts
+            .iter()
+            .filter(may_be_written)
+            .partition(|it| facts.was_found_written(it, report));
+        let mut written = self.files.written_among(&undecided, began).await?;
+        written.extend(known.iter().map(|it| it.volume.clone()));
         for mount in plan.mounts.iter_mut().filter(|it| is_on_client(it)) {
             let source = mount.origin.source.clone();
             match mount.version {

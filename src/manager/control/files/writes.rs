@@ -7,8 +7,9 @@ use std::time::Instant;
 use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_model::files::{FileMount, Manifest, Origin, Storage, Totals};
+use flotilla_planner::files::on_node;
 use flotilla_planner::files::seeding::{self, Seed};
-use flotilla_planner::files::stored;
+use flotilla_planner::files::stored::{self, Item};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, uploads};
 use futures_util::future::BoxFuture;
@@ -56,7 +57,12 @@ impl Files {
                 }
             }
             for (node, origins) in by_node {
-                for batch in Vec::from_iter(origins.keys().copied()).chunks(BATCH) {
+                // Another create may be testing a shared volume, so this one tests its other volumes meanwhile.
+                let (free, busy): (Vec<_>, Vec<_>) = origins.keys().copied().partition(|volume| {
+                    self.locks
+                        .can_share(&Item::Copy(node, (*volume).to_owned()))
+                });
+                for batch in free.chunks(BATCH).chain(busy.chunks(BATCH)) {
                     let _locks = self.lock_volumes(node, batch).await;
                     let mut unchecked = Vec::new();
                     for volume in batch {
@@ -106,7 +112,18 @@ impl Files {
         else {
             return Ok(None);
         };
+        // Few directories have mount points, and reading their list costs as much as reading a small directory.
+        let is_small = !on_node::is_worth_a_container(totals);
+        if is_small
+            && let Some(present) = self.list_content(helper, totals).await?
+            && present.contents() == contents
+        {
+            return Ok(Some(present));
+        }
         let mount_points = helper.mount_points().await?;
+        if is_small && mount_points.is_empty() {
+            return Ok(None);
+        }
         let max = Totals {
             files: totals.files.saturating_add(mount_points.len() as u64),
             ..totals

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::task_files::is_within;
 use flotilla_model::files::paths::{self, below};
-use flotilla_model::files::{Bind, Description, FileMount, Origin, Project, SourceKind, Storage};
+use flotilla_model::files::{
+    Bind, Description, FileMount, Origin, Project, Report, SourceKind, Storage,
+};
 use flotilla_model::{ClusterId, MissingBind, NodeId, Team};
 
 use super::stored::Data;
@@ -353,13 +355,32 @@ impl Facts<'_> {
 
     /// Returns the mounts of paths that the client has, and that a data directory above them should have too.
     pub fn inside_stored_data(&self) -> Vec<FileMount> {
-        let mounts = self
-            .binds
-            .iter()
-            .filter_map(|bind| Some(self.stored(bind)?.mount(bind)));
-        mounts
+        self.stored_mounts()
             .filter(|it| !it.subpath().is_empty() && self.client_has(&it.source))
             .collect()
+    }
+
+    /// Returns the mounts of stored data that the client has to upload again, unless a container has written to it.
+    pub fn to_test_for_writes(&self, report: &Report) -> Vec<FileMount> {
+        let is_open = |mount: &FileMount| {
+            self.client_has(&mount.origin.source)
+                && !report.uploads.contains_key(&mount.origin.source)
+                && !self.was_found_written(mount, report)
+        };
+        self.stored_mounts().filter(is_open).collect()
+    }
+
+    /// Returns true if an earlier round of this create has found that a container has written to a mount's data. Only then is a
+    /// client asked for its edits.
+    pub fn was_found_written(&self, mount: &FileMount, report: &Report) -> bool {
+        let edits = report.edits.as_ref();
+        edits.is_some_and(|all| all.contains_key(&mount.origin.source))
+            && self.data.iter().any(|it| it.volume == mount.volume)
+    }
+
+    fn stored_mounts(&self) -> impl Iterator<Item = FileMount> {
+        let binds = self.binds.iter();
+        binds.filter_map(|bind| Some(self.stored(bind)?.mount(bind)))
     }
 
     /// Returns the innermost stored data that a bind refers to.

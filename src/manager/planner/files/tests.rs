@@ -5,7 +5,8 @@ use flotilla_model::files::SourceKind::{
     self, Directory, EmptyDirectory, EmptyFile, File, Inaccessible, Unusable,
 };
 use flotilla_model::files::{
-    Bind, Content, Description, Entry, Hasher, Layout, Manifest, Origin, Project, Source, Storage,
+    Bind, Content, Description, Edits, Entry, Hasher, Layout, Manifest, Origin, Project, Report,
+    Source, Storage, Totals, Version,
 };
 use flotilla_model::{ClusterId, MissingBind, NodeId, Placement, Resources};
 use flotilla_state::Command;
@@ -76,11 +77,10 @@ impl Case {
         self
     }
 
-    #[track_caller]
-    fn check(&self, bind: &str, expected: &str) {
+    fn with_facts<T>(&self, bind: &str, decide: impl FnOnce(&Facts<'_>) -> T) -> T {
         let body = json!({"HostConfig": {"Binds": [bind]}}).to_string();
         let project = project();
-        let facts = Facts {
+        decide(&Facts {
             binds: &Bind::all(View::parse(body.as_bytes()).unwrap()),
             project: (!self.is_plain).then_some(&project),
             client: &self.client,
@@ -90,8 +90,13 @@ impl Case {
             cluster: ClusterId::from_bytes([1; _]),
             is_single_node: self.is_single_node,
             team: None,
-        };
-        match (facts.plan(&self.survey), expected.strip_prefix("error: ")) {
+        })
+    }
+
+    #[track_caller]
+    fn check(&self, bind: &str, expected: &str) {
+        let plan = self.with_facts(bind, |facts| facts.plan(&self.survey));
+        match (plan, expected.strip_prefix("error: ")) {
             (Err(error), Some(text)) => assert!(error.message.contains(text), "{bind}: {error:?}"),
             (Ok(plan), None) => {
                 let mounts = plan
@@ -113,6 +118,49 @@ impl Case {
             }
             (outcome, _) => panic!("{bind}: {outcome:?}"),
         }
+    }
+}
+
+#[test]
+fn stored_data_is_tested_for_writes_once_in_a_create() {
+    const PATH: &str = "/home/p/a";
+    let (id, totals) = (Hasher::of(""), Totals::default());
+    let uploaded = Report {
+        uploads: [(
+            PATH.to_owned(),
+            Version {
+                id,
+                totals,
+                stamp: None,
+            },
+        )]
+        .into(),
+        ..Report::default()
+    };
+    let compared = Report {
+        edits: Some([(PATH.to_owned(), Edits::default())].into()),
+        ..Report::default()
+    };
+    let on_client = || Case::default().client(PATH, Directory);
+    for (case, report, is_tested, is_written) in [
+        (on_client().stored(PATH), &Report::default(), true, false),
+        (on_client().stored(PATH), &uploaded, false, false),
+        (on_client().stored(PATH), &compared, false, true),
+        // The volume was removed between two rounds.
+        (on_client(), &compared, false, false),
+        (
+            Case::default().stored(PATH),
+            &Report::default(),
+            false,
+            false,
+        ),
+    ] {
+        let found = case.with_facts("/home/p/a:/x", |facts| {
+            let mount = &facts.plan(&case.survey).unwrap().mounts[0];
+            let is_tested = !facts.to_test_for_writes(report).is_empty();
+            (is_tested, facts.was_found_written(mount, report))
+        });
+        assert_eq!(found, (is_tested, is_written), "{report:?}");
     }
 }
 
