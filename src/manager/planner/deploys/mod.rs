@@ -50,18 +50,19 @@ pub fn nodes_of_replicas(
     wanted: &Create<'_>,
     team: Option<&TeamName>,
 ) -> BTreeSet<NodeId> {
-    let sharing = |key| {
-        let value = wanted.label(key).unwrap_or_default();
-        view.inventory.labelled(key, Some(value)).into_iter()
-    };
-    let project: BTreeSet<_> = sharing(labels::COMPOSE_PROJECT).map(|it| it.id).collect();
-    let is_replica = |container: &Arc<Container>| {
+    let [project, service] = [labels::COMPOSE_PROJECT, labels::COMPOSE_SERVICE]
+        .map(|key| wanted.label(key).unwrap_or_default());
+    let is_replica = |container: &&Arc<Container>| {
         let placement = view.cluster.placement_of(container.id);
         container.state.is_up()
-            && project.contains(&container.id)
+            && container.label(labels::COMPOSE_SERVICE).as_deref() == Some(service)
             && placement.is_some_and(|it| it.team.as_ref() == team)
     };
-    sharing(labels::COMPOSE_SERVICE)
+    let members = view
+        .inventory
+        .labelled(labels::COMPOSE_PROJECT, Some(project));
+    members
+        .iter()
         .filter(is_replica)
         .map(|it| it.host.id)
         .collect()
