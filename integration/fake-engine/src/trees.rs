@@ -114,7 +114,12 @@ fn extract(tree: &mut Tree, archive: &[u8]) -> io::Result<()> {
         if !entry.header().entry_type().is_dir() {
             tree.retain(|other, _| !other.starts_with(&format!("{path}/")));
         }
-        tree.insert(path, (entry.header().clone(), data));
+        let mut file = (entry.header().clone(), data);
+        if entry.header().entry_type().is_hard_link() {
+            let target = entry.link_name()?.unwrap_or_default().display().to_string();
+            file = tree.get(&target).ok_or(io::ErrorKind::NotFound)?.clone();
+        }
+        tree.insert(path, file);
     }
     Ok(())
 }

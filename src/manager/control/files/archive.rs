@@ -123,11 +123,7 @@ fn relative_path(entry: &tar_stream::Entry) -> String {
 /// Writes the header of an entry, under another path. Its data and [`write_padding`] follow.
 pub(super) async fn write_header(to: &mut Writer, path: &str, entry: &Entry) -> Result<(), Error> {
     let mut builder = Builder::new(Vec::new());
-    let mut header = Header::new_gnu();
-    header.set_mode(entry.mode & 0o7777);
-    header.set_uid(entry.owner.0.into());
-    header.set_gid(entry.owner.1.into());
-    header.set_mtime(entry.modified);
+    let mut header = attributes(entry);
     header.set_size(entry.size());
     header.set_entry_type(match &entry.content {
         Content::Directory => EntryType::Directory,
@@ -144,6 +140,31 @@ pub(super) async fn write_header(to: &mut Writer, path: &str, entry: &Entry) -> 
         .append_data(&mut header, path, io::empty())
         .map_err(failed)?;
     to.write(builder.get_ref()).await
+}
+
+/// Writes a hard link to the file `target`, which is in place and has the content of `entry`.
+pub(super) async fn write_link(
+    to: &mut Writer,
+    path: &str,
+    target: &str,
+    entry: &Entry,
+) -> Result<(), Error> {
+    let (mut builder, mut header) = (Builder::new(Vec::new()), attributes(entry));
+    header.set_size(0);
+    header.set_entry_type(EntryType::Link);
+    builder
+        .append_link(&mut header, path, target)
+        .map_err(failed)?;
+    to.write(builder.get_ref()).await
+}
+
+fn attributes(entry: &Entry) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_mode(entry.mode & 0o7777);
+    header.set_uid(entry.owner.0.into());
+    header.set_gid(entry.owner.1.into());
+    header.set_mtime(entry.modified);
+    header
 }
 
 pub(super) async fn write_padding(to: &mut Writer, size: u64) -> Result<(), Error> {

@@ -241,25 +241,27 @@ impl Helper {
         source: &mut Source,
         update: &Update,
     ) -> Result<(), Error> {
-        let (mut writer, body) = Writer::new();
-        let [seed, content] = ["seed", "content"].map(|name| paths::join(&self.directory, name));
+        let entries = update.entries_to_write(wanted);
+        let mut records = self.base_record(Some(wanted))?;
+        records.push(("seed", json!(update.seed).to_string().into()));
+        if !update.is_repeatable {
+            return Box::pin(self.write_staged(&entries, source, &records)).await;
+        }
+        let ((mut writer, body), content) = (Writer::new(), self.path("content"));
         let writing = async move {
             let to = &mut writer;
             write_header(to, &self.directory, &root_owned(0o700, Content::Directory)).await?;
-            if update.is_repeatable {
-                write_file(to, &seed, json!(Seed::Incomplete).to_string()).await?;
-            }
+            write_file(to, &self.path("seed"), json!(Seed::Incomplete).to_string()).await?;
             if update.kept.is_none() {
                 // An engine removes a directory to put a file in its place.
                 write_file(to, &content, String::new()).await?;
             }
-            for entry in update.entries_to_write(wanted) {
-                write_entry(to, &content, entry, source).await?;
+            for entry in entries {
+                write_entry(to, &paths::join(&content, &entry.path), entry, source).await?;
             }
-            if self.is_writable() {
-                self.write_base(to, wanted).await?;
+            for (name, text) in records {
+                write_file(to, &self.path(name), text).await?;
             }
-            write_file(to, &seed, json!(update.seed).to_string()).await?;
             Ok(writer)
         };
         self.extract(body, writing).await
@@ -271,27 +273,24 @@ impl Helper {
         merge: &Merge,
         source: &mut Source,
     ) -> Result<(), Error> {
-        let (mut writer, body) = Writer::new();
-        let content = paths::join(&self.directory, "content");
-        let writing = async move {
-            for entry in &merge.writes {
-                write_entry(&mut writer, &content, entry, source).await?;
-            }
-            if let Some(base) = &merge.base {
-                self.write_base(&mut writer, base).await?;
-            }
-            Ok(writer)
-        };
-        self.extract(body, writing).await
+        let records = self.base_record(merge.base.as_ref())?;
+        Box::pin(self.write_staged(&Vec::from_iter(&merge.writes), source, &records)).await
     }
 
-    async fn write_base(&self, to: &mut Writer, base: &Manifest) -> Result<(), Error> {
-        write_file(
-            to,
-            &paths::join(&self.directory, "base"),
-            serde_json::to_vec(base).map_err(failed)?,
-        )
-        .await
+    /// Returns the name and text of the file `base`, if the directory needs one.
+    fn base_record(&self, base: Option<&Manifest>) -> Result<Vec<(&str, Vec<u8>)>, Error> {
+        let base = base.filter(|_| self.is_writable());
+        let text = base.map(serde_json::to_vec).transpose().map_err(failed)?;
+        Ok(Vec::from_iter(text.map(|text| ("base", text))))
+    }
+
+    /// Returns the path of one of the directory's entries in an archive.
+    pub(super) fn path(&self, name: &str) -> String {
+        paths::join(&self.directory, name)
+    }
+
+    pub(super) fn is_node_up(&self) -> bool {
+        self.container.host.is_up()
     }
 
     /// Replaces the directory with an empty file, since the archive API cannot remove anything.
@@ -299,9 +298,9 @@ impl Helper {
         self.put("", String::new()).await
     }
 
-    async fn put(&self, name: &str, text: impl AsRef<[u8]>) -> Result<(), Error> {
+    pub(super) async fn put(&self, name: &str, text: impl AsRef<[u8]>) -> Result<(), Error> {
         let (mut writer, body) = Writer::new();
-        let path = paths::join(&self.directory, name);
+        let path = self.path(name);
         self.extract(body, async move {
             write_file(&mut writer, &path, text).await.map(|()| writer)
         })
@@ -330,7 +329,7 @@ impl Helper {
         }
     }
 
-    async fn extract(
+    pub(super) async fn extract(
         &self,
         body: Body,
         writing: impl Future<Output = Result<Writer, Error>>,
@@ -362,21 +361,29 @@ pub(super) fn root_owned(mode: u32, content: Content) -> Entry {
     }
 }
 
-async fn write_entry(
+/// Returns the entry for a file that describes the content.
+pub(super) fn record(text: &[u8]) -> Entry {
+    root_owned(0o600, Content::File(text.len() as u64, Hasher::of(text)))
+}
+
+pub(super) async fn write_entry(
     to: &mut Writer,
-    root: &str,
+    path: &str,
     entry: &Entry,
     source: &mut Source,
 ) -> Result<(), Error> {
-    write_header(to, &paths::join(root, &entry.path), entry).await?;
+    write_header(to, path, entry).await?;
     source.copy(entry, to).await?;
     write_padding(to, entry.size()).await
 }
 
-async fn write_file(to: &mut Writer, path: &str, text: impl AsRef<[u8]>) -> Result<(), Error> {
+pub(super) async fn write_file(
+    to: &mut Writer,
+    path: &str,
+    text: impl AsRef<[u8]>,
+) -> Result<(), Error> {
     let text = text.as_ref();
-    let entry = root_owned(0o600, Content::File(text.len() as u64, Hasher::of(text)));
-    write_header(to, path, &entry).await?;
+    write_header(to, path, &record(text)).await?;
     to.write(text).await?;
-    write_padding(to, entry.size()).await
+    write_padding(to, text.len() as u64).await
 }

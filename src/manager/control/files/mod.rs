@@ -11,6 +11,7 @@ mod recent;
 mod replication;
 mod secrets;
 mod shared_container;
+mod staging;
 mod store;
 mod stream;
 mod writes;

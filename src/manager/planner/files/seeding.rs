@@ -31,7 +31,7 @@ pub enum Seed {
 pub struct Update {
     /// The entries that are in place. If `None`, all content is removed first.
     pub kept: Option<Manifest>,
-    /// An interrupted write may be repeated, because no container can write meanwhile.
+    /// An interrupted write may be repeated, because no container can write meanwhile. Otherwise the files are staged.
     pub is_repeatable: bool,
     /// The result.
     pub seed: Seed,
