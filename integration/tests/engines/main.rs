@@ -30,6 +30,7 @@ mod reach;
 mod requests;
 mod sdks;
 mod services;
+mod shared_data;
 mod sizes;
 mod stores;
 mod upgrades;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         layers::suite(),
         stores::suite(),
         requests::suite(),
+        shared_data::suite(),
         fake_engine::suite(),
         lab::suite(),
     ])

@@ -1,7 +1,6 @@
 //! `flotilla files`: lists, downloads, updates and removes the data that containers have written to bound paths.
 
-use std::fs;
-use std::io::{self, BufReader, Seek as _, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use api_compat::system::info::bytes_size;
@@ -10,10 +9,10 @@ use flotilla_model::admin_api::{FILES, StoredKind, StoredPath};
 use flotilla_model::files::paths;
 
 use super::drives::{native, portable};
-use crate::client::Client;
+use super::pull::pull;
 use crate::command::with_client;
 use crate::node_table::aligned;
-use crate::progress::count_bytes;
+use crate::rollout::warn;
 use crate::{Error, Target};
 
 /// The arguments of `flotilla files`.
@@ -120,7 +119,8 @@ impl StoredFiles {
                     let found = find(&stored, data)?;
                     let destination =
                         local_path(found, data, destination.as_deref(), "destination")?;
-                    pull(client, found, &std::path::absolute(destination)?).await?;
+                    let inner = nested(&stored, found);
+                    pull(client, found, &inner, &std::path::absolute(destination)?).await?;
                     writeln!(out, "{}", destination.display())?;
                 }
                 Command::Push {
@@ -130,6 +130,7 @@ impl StoredFiles {
                 } => {
                     let found = find(&stored, data)?;
                     let source = local_path(found, data, source.as_deref(), "source")?;
+                    warn_of_nested(nested(&stored, found), "push");
                     Box::pin(super::edits::push(
                         client,
                         &found.name,
@@ -150,7 +151,10 @@ impl StoredFiles {
                         (_, false) => found.collect::<io::Result<Vec<_>>>()?,
                     };
                     let (client, mut failed) = (client.with_long_timeout(), Vec::new());
-                    for data in found {
+                    for data in &found {
+                        let mut inner = nested(&stored, data);
+                        inner.retain(|(_, it)| found.iter().all(|removed| removed.name != it.name));
+                        warn_of_nested(inner, "remove");
                         match client.delete(&format!("{FILES}/{}", data.name)).await {
                             Ok(()) => writeln!(out, "{}", data.name)?,
                             Err(error) => failed.push(error),
@@ -205,48 +209,22 @@ fn no_data(owner: &str) -> io::Error {
     ))
 }
 
-/// Unpacks beside the destination, so that it appears whole or not at all.
-async fn pull(client: &Client, data: &StoredPath, destination: &Path) -> Result<(), Error> {
-    let is_free = match fs::symlink_metadata(destination) {
-        Ok(it) if it.is_dir() => fs::read_dir(destination)?.next().is_none(),
-        Ok(it) => it.is_file() && it.len() == 0,
-        Err(_) => true,
+/// Returns the data inside a directory that has its own volume, each with its relative path. A directory precedes those in it.
+fn nested<'a>(stored: &'a [StoredPath], outer: &StoredPath) -> Vec<(&'a str, &'a StoredPath)> {
+    let own = stored.iter().filter(|it| it.project == outer.project);
+    let inner = own.filter_map(|it| Some((paths::below(&it.source, &outer.source)?, it)));
+    let mut inner = Vec::from_iter(inner.filter(|(path, _)| !path.is_empty()));
+    inner.sort_by_key(|(path, _)| *path);
+    inner
+}
+
+/// Names the data inside a directory that a command has left out.
+fn warn_of_nested<'a>(inner: impl IntoIterator<Item = (&'a str, &'a StoredPath)>, verb: &str) {
+    let text = |(_, it): (_, &StoredPath)| {
+        let source = it.source.replace(char::is_control, "?");
+        format!("{source} is stored separately, and is not included: {verb} it too")
     };
-    if !is_free {
-        return Err(io::Error::other(format!(
-            "{} is not empty: name another destination",
-            destination.display()
-        ))
-        .into());
-    }
-    let with_path = |error: io::Error| {
-        io::Error::other(format!("cannot write {}: {error}", destination.display()))
-    };
-    let parent = destination.parent().unwrap_or(destination);
-    let scratch = fs::create_dir_all(parent)
-        .and_then(|()| tempfile::tempdir_in(parent))
-        .map_err(with_path)?;
-    let mut file = tempfile::tempfile_in(parent).map_err(with_path)?;
-    client
-        .download(
-            &format!("{FILES}/{}/archive", data.name),
-            &mut count_bytes("Downloading", &mut file),
-        )
-        .await?;
-    file.rewind()?;
-    let mut archive = tar::Archive::new(BufReader::new(file));
-    archive.set_preserve_ownerships(crate::environment::is_root());
-    // On macOS and Windows, `README` would replace `readme` without a word.
-    archive.set_overwrite(false);
-    archive
-        .unpack(scratch.path())
-        .map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => io::Error::other(format!(
-                "{error}: this file system ignores letter case, so choose another destination"
-            )),
-            _ => with_path(error),
-        })?;
-    Ok(fs::rename(scratch.path().join("content"), destination).map_err(with_path)?)
+    warn(&Vec::from_iter(inner.into_iter().map(text)));
 }
 
 fn table(stored: &[StoredPath]) -> String {

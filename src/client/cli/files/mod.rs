@@ -20,6 +20,7 @@ pub(crate) mod drives;
 mod edits;
 #[cfg(target_os = "linux")]
 mod local_reader;
+mod pull;
 mod scan;
 pub(crate) mod upload;
 

@@ -1,0 +1,124 @@
+//! Writable directories that several containers share.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, chown};
+
+use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
+use integration::compose::Project;
+use integration::harness::{Suite, case};
+use integration::lab::{Host, HostSpec, Lab, Spec};
+
+const VOLUMES: &str = "/var/lib/docker/volumes";
+
+pub(crate) fn suite() -> Suite {
+    let cases = vec![
+        case("a_pull_includes_nested_data", nested),
+        case("a_full_disk_leaves_a_directory_in_use_whole", |lab| {
+            full_disk(lab.host(0))
+        }),
+        case("an_old_engine_leaves_a_directory_in_use_whole", |lab| {
+            full_disk(lab.host(1))
+        }),
+    ];
+    Suite::new("shared_data", Spec::hosts(1).and(HostSpec::old()), cases)
+}
+
+fn compose_file(binds: [&str; 2]) -> String {
+    let [a, b] = binds.map(|bind| {
+        format!("{{image: busybox, command: sleep 600, stop_signal: SIGKILL, volumes: ['{bind}']}}")
+    });
+    format!("services: {{a: {a}, b: {b}}}")
+}
+
+fn nested(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::of(&[lab.host(0).tcp()], &[])?;
+    let file = compose_file(["./data/in/sub:/sub", "./data:/data"]);
+    let project = Project::new(&cluster, "nested", &file)?;
+    for path in ["data/top", "data/in/sub/changed", "data/in/sub/removed"] {
+        project.write(path, "client")?;
+    }
+    project.ok("up -d a")?;
+    project.ok("up -d")?;
+    project
+        .ok("exec b sh -c 'cd /data/in/sub; printf container | tee changed >new; rm removed'")?;
+    ensure!(project.flotilla("files ls -q")?.ok()?.lines().count() == 2);
+
+    project.flotilla("files pull ./data ./copy")?.ok()?;
+    let read = |path| fs::read_to_string(project.dir().join("copy").join(path)).unwrap_or_default();
+    let found = ["top", "in/sub/changed", "in/sub/new", "in/sub/removed"].map(read);
+    ensure!(
+        found == ["client", "container", "container", ""],
+        "{found:?}"
+    );
+
+    project.ok("down")?;
+    for command in ["push --dry-run", "rm"] {
+        let output = project.flotilla(&format!("files {command} ./data"))?;
+        let warns = output.stderr.contains("data/in/sub is stored separately");
+        ensure!(output.code == 0 && warns, "{output:?}");
+    }
+    project.flotilla("files rm ./data/in/sub")?.ok().map(drop)
+}
+
+/// Runs the case with the host's volumes on a small disk.
+fn full_disk(host: &Host) -> Result<()> {
+    host.shell(&format!("mount -t tmpfs -o size=64m tmpfs {VOLUMES}"))?;
+    let outcome = update_on_full_disk(host);
+    host.shell(&format!("umount -l {VOLUMES}"))?;
+    outcome
+}
+
+fn update_on_full_disk(host: &Host) -> Result<()> {
+    let cluster = Cluster::of(&[host.tcp()], &["--disk-check-interval", "off"])?;
+    let project = Project::new(&cluster, "shared", &compose_file(["./d:/d"; 2]))?;
+    let edit = |text: &str, bytes| {
+        (0..8).try_for_each(|number| project.write(&format!("d/{number}"), &text.repeat(bytes)))
+    };
+    let expect = |text: &str, bytes: usize| {
+        let seen = project.ok(&format!(
+            "exec b sh -c 'echo $(cat /d/? | wc -c) $(cat /d/? | tr -dc {text} | wc -c)'"
+        ))?;
+        ensure!(seen == format!("{0} {0}", 8 * bytes), "{seen}");
+        Ok(())
+    };
+    // Leaves room for some of the new files.
+    let fill = || {
+        host.shell(&format!("cd {VOLUMES}; head -c 500k /dev/zero >room; head -c 64M /dev/zero >filler || true; rm room"))
+    };
+    let free = || host.shell(&format!("rm {VOLUMES}/filler"));
+    edit("a", 100_000)?;
+    project.ok("up -d")?;
+
+    edit("b", 200_000)?;
+    let first = project.dir().join("d/0");
+    chown(&first, Some(7), Some(8))?;
+    fs::set_permissions(&first, fs::Permissions::from_mode(0o4711))?;
+    project.ok("up --no-start a")?;
+    fill()?;
+    let error = project.run("up -d a")?.error_text()?;
+    ensure!(error.contains("no space left"), "{error}");
+    expect("a", 100_000)?;
+    free()?;
+    let output = project.run("up -d")?;
+    ensure!(
+        output.code == 0 && !output.stderr.contains("has written"),
+        "{output:?}"
+    );
+    expect("b", 200_000)?;
+    let attributes = project.ok("exec b stat -c %a:%u:%g:%h /d/0")?;
+    ensure!(attributes == "4711:7:8:1", "{attributes}");
+
+    // A push into a written directory is all or nothing too.
+    project.ok("exec b touch /d/written")?;
+    edit("c", 400_000)?;
+    fill()?;
+    let error = project.flotilla("files push ./d")?.error_text()?;
+    ensure!(error.contains("no space left"), "{error}");
+    expect("b", 200_000)?;
+    free()?;
+    project.flotilla("files push ./d")?.ok()?;
+    expect("c", 400_000)?;
+    project.ok("down")?;
+    project.flotilla("files rm ./d")?.ok().map(drop)
+}
