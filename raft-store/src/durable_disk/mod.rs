@@ -48,8 +48,9 @@ const FORMAT: u32 = 3;
 const MIN_FORMAT: u32 = 2;
 /// Size limit of a row. With the database's overhead, it fills a page whose size is a power of two.
 const ROW_BYTES: usize = (64 << 10) - 512;
-/// The page cache size. It can be small, because the log is read once and blobs rarely.
-const CACHE_BYTES: usize = 4 << 20;
+/// The page cache size. It can be small, because the log is read once and blobs rarely. With a quarter of this, the
+/// benchmark `fleet` creates containers about 15% more slowly on three managers.
+const CACHE_BYTES: usize = 16 << 20;
 const FILE: &str = "log.redb";
 
 /// An error opening or creating a log.
