@@ -27,7 +27,8 @@ fn main() -> ExitCode {
 fn first_page(table: &mut Table, client: &mut Client) -> Result<()> {
     table.part("the first page", ["node ls", "dashboard", ""]);
     let mut took = |path| seconds_each(5, |_| client.get(path, 200).map(drop));
-    let (list, page) = (took(admin_api::NODES)?, took(DASHBOARD)?);
+    let list = took(admin_api::NODES)?;
+    let page = took(DASHBOARD)?;
     table.at_most("time (ms)", &time(list), &time(page), page * 1e3, 100.0);
     let bytes = client.get(DASHBOARD, 200)?.len()
         + assets::ALL.iter().map(|one| one.2.len()).sum::<usize>();
@@ -72,7 +73,8 @@ fn open_pages(table: &mut Table, managed: &Managed) -> Result<()> {
 }
 
 fn busy_share(managed: &Managed, name: &str) -> Result<f64> {
-    let (started, before) = (Instant::now(), managed.usage()?.cpu_seconds);
+    let started = Instant::now();
+    let before = managed.usage()?.cpu_seconds;
     for number in 0..CHANGES {
         create(managed, &format!("{name}-{number}"))?;
         sleep(Duration::from_secs(1));
@@ -81,7 +83,8 @@ fn busy_share(managed: &Managed, name: &str) -> Result<f64> {
 }
 
 fn changes(table: &mut Table, managed: &Managed) -> Result<()> {
-    let (mut page, mut longest) = (follow(managed, "")?, 0.0_f64);
+    let mut page = follow(managed, "")?;
+    let mut longest = 0.0_f64;
     for number in 0..CHANGES {
         managed.client()?.request(
             "POST",
@@ -89,10 +92,8 @@ fn changes(table: &mut Table, managed: &Managed) -> Result<()> {
             b"",
             204,
         )?;
-        let (started, expected) = (
-            Instant::now(),
-            format!("{} containers running", 100_001 + number),
-        );
+        let started = Instant::now();
+        let expected = format!("{} containers running", 100_001 + number);
         while !String::from_utf8_lossy(&page.line()?).contains(&expected) {
             anyhow::ensure!(started.elapsed().as_secs() < 30, "never shown: {expected}");
         }

@@ -24,7 +24,8 @@ fn measure(table: &mut Table) -> Result<()> {
     table.part("one decision (ms)", ["ping", "plan", "more"]);
     for nodes in [10, 1000] {
         let managed = Managed::start(&Spec::sized(nodes, 10))?;
-        let (mut idle, mut deciding) = (managed.client()?, managed.client()?);
+        let mut idle = managed.client()?;
+        let mut deciding = managed.client()?;
         let mut probes: [Probe<'_>; 2] = [
             Box::new(|| took(|| idle.get("/_ping", 200).map(drop))),
             Box::new(|| took(|| plan(&mut deciding))),

@@ -57,7 +57,8 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         let (_, number) = shown.rsplit_once(':').context("no port")?;
         Ok(number.parse()?)
     };
-    let (number, held) = (port(80)?, port(81)?);
+    let number = port(80)?;
+    let held = port(81)?;
     let node: SocketAddr = format!("{}:{number}", host.address()).parse()?;
     let entry: SocketAddr = ([127, 0, 0, 1], number).into();
     for address in [node, entry] {
@@ -144,7 +145,8 @@ fn latency(table: &mut Table, node: SocketAddr, entry: SocketAddr) -> Result<()>
         ["to the node", "by the manager", "ms more"],
     );
     for (what, at) in [("connect and be answered", 0), ("be answered", 2)] {
-        let (direct, hop) = (medians[at], medians[at + 1]);
+        let direct = medians[at];
+        let hop = medians[at + 1];
         table.at_most(what, &time(direct), &time(hop), (hop - direct) * 1e3, 0.5);
     }
     Ok(())

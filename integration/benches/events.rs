@@ -40,7 +40,8 @@ fn measure(table: &mut Table) -> Result<()> {
 fn delay(table: &mut Table, managed: &Managed) -> Result<()> {
     let engine = &managed.fleet.engines()[0];
     let id = engine.ids().remove(0);
-    let (mut direct, mut merged) = (Vec::new(), Vec::new());
+    let mut direct = Vec::new();
+    let mut merged = Vec::new();
     let streams = [
         managed.direct()?.follow("/v1.51/events")?,
         managed.client()?.follow("/v1.51/events")?,
@@ -123,10 +124,8 @@ fn load(engines: &[std::sync::Arc<Engine>], watched: &str, done: &AtomicBool) {
     let others: Vec<Vec<String>> = engines.iter().map(|engine| engine.ids()).collect();
     let mut round = 0;
     while !done.load(Ordering::Acquire) {
-        let (engine, ids) = (
-            &engines[round % engines.len()],
-            &others[round % engines.len()],
-        );
+        let engine = &engines[round % engines.len()];
+        let ids = &others[round % engines.len()];
         let id = &ids[round / engines.len() % ids.len()];
         if id != watched {
             engine.set_paused(id, (round / engines.len() / ids.len()).is_multiple_of(2));

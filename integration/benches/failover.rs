@@ -169,7 +169,8 @@ fn kill(managers: &mut Managers<'_>, number: usize) -> Result<Failover> {
 
 /// Lists containers in a loop. Returns the numbers of reads and of failures.
 fn read(endpoint: &str, over: &AtomicBool) -> (usize, usize) {
-    let (mut reads, mut failed) = (0, 0);
+    let mut reads = 0;
+    let mut failed = 0;
     while !over.load(Ordering::Relaxed) {
         let reply = http::get(endpoint, "/containers/json?all=1", READ);
         reads += 1;

@@ -48,10 +48,8 @@ fn binds(table: &mut Table, lab: &Lab) -> Result<()> {
     let cluster = Cluster::of(&lab.endpoints()[1..], &[])?;
     cluster.wait_until_measured()?;
     let connect = Connect::start(cluster.docker(), &[])?;
-    let (engine, remote) = (
-        lab.host(0).client(),
-        Docker::new(connect.socket())?.timeout(TIMEOUT),
-    );
+    let engine = lab.host(0).client();
+    let remote = Docker::new(connect.socket())?.timeout(TIMEOUT);
     let mut times: [Vec<f64>; 4] = Default::default();
     for round in 0..3 {
         let name = format!("binds{round}");
@@ -103,7 +101,8 @@ fn binds(table: &mut Table, lab: &Lab) -> Result<()> {
 
 /// Returns a project whose content no earlier upload has.
 fn writable_project<'a>(cluster: &'a Cluster, name: &'a str) -> Result<Project<'a>> {
-    let (project, mut file) = (Project::new(cluster, name, "")?, "services:\n".to_owned());
+    let project = Project::new(cluster, name, "")?;
+    let mut file = "services:\n".to_owned();
     for number in 0..3500 {
         project.write(&format!("tree/{number}"), &format!("{name}{number:9990}"))?;
     }

@@ -52,7 +52,8 @@ const OF_A_PROJECT: &str =
 
 fn main() -> ExitCode {
     bench::main(|table| {
-        let (mut counted, mut record) = (Counted::start()?, String::new());
+        let mut counted = Counted::start()?;
+        let mut record = String::new();
         // The first seconds still include startup work.
         let idle = counted.idle().and_then(|_| counted.idle())?;
         for path in PATHS {
@@ -70,7 +71,8 @@ fn judge(table: &mut Table, recorded: &str, now: &str) -> Result<()> {
     for (column, unit) in [(1, "instructions"), (2, "allocations")] {
         table.part(unit, ["recorded", "now", "ratio"]);
         for (name, ..) in PATHS {
-            let (before, now) = (metric(recorded, name, column)?, metric(now, name, column)?);
+            let before = metric(recorded, name, column)?;
+            let now = metric(now, name, column)?;
             table.at_most(
                 name,
                 &before.to_string(),

@@ -24,7 +24,8 @@ fn main() -> ExitCode {
                 labelled: true,
                 ..Spec::sized(nodes, 40)
             };
-            let (off, on) = (cost(&spec, "off")?, cost(&spec, "30s")?);
+            let off = cost(&spec, "off")?;
+            let on = cost(&spec, "30s")?;
             table.part(
                 &format!("{nodes} nodes of 40 containers"),
                 ["off", "sampling", "more"],
@@ -42,7 +43,8 @@ fn main() -> ExitCode {
 fn cost(spec: &Spec, interval: &str) -> Result<[f64; 2]> {
     let managed = Managed::with(spec, &["--sample-interval", interval])?;
     sleep(WINDOW / 2);
-    let (started, before) = (Instant::now(), managed.usage()?);
+    let started = Instant::now();
+    let before = managed.usage()?;
     sleep(WINDOW);
     let after = managed.usage()?;
     let share = (after.cpu_seconds - before.cpu_seconds) / started.elapsed().as_secs_f64();
@@ -53,11 +55,13 @@ fn cost(spec: &Spec, interval: &str) -> Result<[f64; 2]> {
 fn pages(table: &mut Table) -> Result<()> {
     let mut managed = Managed::start(&Spec::sized(50, 40))?;
     managed.manager.stop()?;
-    let (directory, mut frame) = (managed.manager.data().join("graphs"), Frame::default());
+    let directory = managed.manager.data().join("graphs");
+    let mut frame = Frame::default();
     let projects = (0..MAX_SERIES).map(|number| Series::project(&number.to_string()));
     let sample = Sample::default().with(Measure::Cpu, Some(1.0));
     frame.add(projects.chain([Series::CLUSTER]), &sample);
-    let (frame, now) = (frame.encode(), jiff::Timestamp::now().as_second());
+    let frame = frame.encode();
+    let now = jiff::Timestamp::now().as_second();
     fs::create_dir_all(&directory)?;
     for (tier, step) in [10, 600, 3600].into_iter().enumerate() {
         for age in 0..400 {

@@ -22,7 +22,9 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (cluster, dir, actual) = (Cluster::over(lab)?, tempfile::tempdir()?, free_port()?);
+    let cluster = Cluster::over(lab)?;
+    let dir = tempfile::tempdir()?;
+    let actual = free_port()?;
     cluster.ok("swarm init")?;
     cluster.ok(&format!("service create -d --no-resolve-image --replicas 3 -l com.flotilla.http=true -p {actual}:80 nginx"))?;
     cluster.wait_for_output("service ls --format {{.Replicas}}", "3/3", WAIT_TIMEOUT)?;

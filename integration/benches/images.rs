@@ -36,7 +36,8 @@ fn main() -> ExitCode {
 /// Updates a global service, whose three other nodes get the image from `source`.
 fn layers(table: &mut Table, lab: &Lab, (source, store): (usize, &str)) -> Result<()> {
     lab.recover()?;
-    let (cluster, source) = (Cluster::over(lab)?, lab.host(source));
+    let cluster = Cluster::over(lab)?;
+    let source = lab.host(source);
     let docker = Docker::new(cluster.docker().endpoint())?.timeout(Duration::from_secs(900));
     let run = |line: &str| docker.run(&Vec::from_iter(line.split(' ')))?.ok().map(drop);
     let build = |base: &str, tag: &str, bytes| {
@@ -65,7 +66,8 @@ fn layers(table: &mut Table, lab: &Lab, (source, store): (usize, &str)) -> Resul
     };
     let before = traffic()?;
     let took = bench::seconds_each(1, |_| run("service update -q --image app:next app"))?;
-    let (mut most, mut sent) = (0, 0);
+    let mut most = 0;
+    let mut sent = 0;
     for ((host, after), before) in lab.hosts().iter().zip(traffic()?).zip(before) {
         match host.name() == source.name() {
             true => sent = after[1] - before[1],
@@ -84,7 +86,8 @@ fn layers(table: &mut Table, lab: &Lab, (source, store): (usize, &str)) -> Resul
 }
 
 fn whole(table: &mut Table, lab: &Lab) -> Result<()> {
-    let (source, target) = (lab.host(0), lab.host(1));
+    let source = lab.host(0);
+    let target = lab.host(1);
     let cluster = Cluster::of(&lab.endpoints()[..2], &[])?;
     images::create(source, NAME, BYTES)?;
     seen_on(&cluster, source, true)?;

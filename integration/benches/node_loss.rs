@@ -130,7 +130,8 @@ fn many(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
     let (lost, others) = lab.hosts().split_first().context("no hosts")?;
     let manual = manual(others, MANY)?;
     let created = (0..AT_ONCE).map(|part| {
-        let (endpoint, lost) = (endpoint.clone(), lost.name());
+        let endpoint = endpoint.clone();
+        let lost = lost.name();
         move || {
             let mut client = Client::connect(&endpoint)?;
             let numbers = (part..MANY).step_by(AT_ONCE);

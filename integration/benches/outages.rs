@@ -39,7 +39,8 @@ fn measure(table: &mut Table) -> Result<()> {
     );
     for (fault, seconds) in FAULTS {
         let damage = workload.run_fault(fault, seconds)?;
-        let (restarted, created) = (damage.restarted.len(), damage.created.len());
+        let restarted = damage.restarted.len();
+        let created = damage.created.len();
         table.at_most(
             &format!("{fault} for {seconds} s"),
             &restarted.to_string(),

@@ -47,7 +47,8 @@ fn measure(table: &mut Table) -> Result<()> {
     let lab = Lab::start(&Spec::hosts(2))?;
     lab.each(true_to_size)?;
     let cluster = Cluster::over(&lab)?;
-    let (reference, actual) = (dockers(&lab)?, flotillas(&lab, &cluster)?);
+    let reference = dockers(&lab)?;
+    let actual = flotillas(&lab, &cluster)?;
     table.part(
         "one network over two hosts",
         ["Docker's", "Flotilla's", "ratio"],
@@ -97,7 +98,8 @@ impl Pair {
 
 /// Docker's own overlay, which needs an engine-level swarm.
 fn dockers(lab: &Lab) -> Result<Pair> {
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     first.docker(&["swarm", "init", "--advertise-addr", first.address()])?;
     let token = first.docker(&["swarm", "join-token", "-q", "worker"])?;
     let manager = format!("{}:2377", first.address());
@@ -242,7 +244,8 @@ fn flow(pair: &Pair) -> Result<f64> {
     let send = || {
         let mut stream = TcpStream::connect_timeout(&(pair.address, STREAM).into(), WAIT_TIMEOUT)?;
         let block = vec![0; BLOCK];
-        let (started, mut bytes) = (Instant::now(), 0.0);
+        let started = Instant::now();
+        let mut bytes = 0.0;
         while started.elapsed() < FLOW {
             stream.write_all(&block)?;
             bytes += BLOCK as f64;
@@ -384,7 +387,8 @@ fn faults(table: &mut Table, lab: &Lab, reference: &Pair, actual: &Pair) -> Resu
             .map(|pair| scope.spawn(move || back(pair, healed)))
             .map(|waiting| waiting.join().map_err(|_| anyhow!("it panicked")))
     });
-    let (their, our) = (their??, our??);
+    let their = their??;
+    let our = our??;
     let shown = [their, our].map(|one| time(one.as_secs_f64()));
     let what = "name and way back after a healed cut (s)";
     // The manager probes an unreachable host about once a second.
@@ -407,7 +411,8 @@ fn silence(pair: &Pair, work: impl FnOnce() -> Result<()>) -> Result<Duration> {
     let is_over = AtomicBool::new(false);
     let call = || {
         let socket = client((pair.address, ECHO), Duration::from_millis(5))?;
-        let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+        let mut last = Instant::now();
+        let mut longest = Duration::ZERO;
         loop {
             // Sending may fail while the switch is down.
             drop(socket.send(b"there?"));
@@ -471,7 +476,8 @@ fn memory(table: &mut Table, lab: &Lab) -> Result<()> {
 /// The first container of a network creates the bridge and switch; the second reuses them.
 fn starts(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
     let node = lab.host(0).name();
-    let (mut first, mut second) = ([vec![], vec![]], [vec![], vec![]]);
+    let mut first = [vec![], vec![]];
+    let mut second = [vec![], vec![]];
     for round in 0..=STARTS {
         for (kind, driver) in ["bridge", "overlay"].into_iter().enumerate() {
             cluster.ok(&format!("network create -d {driver} new"))?;

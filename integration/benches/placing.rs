@@ -88,7 +88,8 @@ fn latency(table: &mut Table) -> Result<()> {
             took.push(started.elapsed().as_secs_f64() * 1000.0);
             ledger.release(chosen.node, &request);
         }
-        let (half, most) = (quantile(&mut took, 0.5), quantile(&mut took, 0.99));
+        let half = quantile(&mut took, 0.5);
+        let most = quantile(&mut took, 0.99);
         table.at_most(
             what,
             &format!("{half:.3}"),

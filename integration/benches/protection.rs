@@ -35,10 +35,12 @@ fn main() -> ExitCode {
 
 fn power_cuts(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let databases = Databases::start(lab, cluster, "10s")?;
-    let (mut downtime, mut loss) = (0.0_f64, 0.0_f64);
+    let mut downtime = 0.0_f64;
+    let mut loss = 0.0_f64;
     for seconds in [7, 3, 0] {
         let failover = databases.cut_power(Duration::from_secs(seconds))?;
-        (downtime, loss) = (downtime.max(failover.downtime), loss.max(failover.loss));
+        downtime = downtime.max(failover.downtime);
+        loss = loss.max(failover.loss);
     }
     table.part(
         "the worst of three power cuts, with replica=10s",
@@ -69,7 +71,8 @@ fn reflinks(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster
         .flotilla("volume protect data --replica 10s")?
         .ok()?;
-    let (mut last, mut pause) = (None, 0.0_f64);
+    let mut last = None;
+    let mut pause = 0.0_f64;
     for _ in 0..5 {
         let status = until_copied(cluster, "data", |it| it.pause_seconds != last)?;
         ensure!(status.problems.is_empty(), "{status:?}");
@@ -87,10 +90,8 @@ fn reflinks(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 /// `SECONDS_EACH` is the duration of each of the three runs: without, with and again without a copy. A round's pause is
 /// reported only when its transfer has ended, so a run needs several rounds.
 fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -> Result<()> {
-    let (seconds, docker) = (
-        harness::number("SECONDS_EACH", 120)?,
-        cluster.docker().clone().timeout(LONG),
-    );
+    let seconds = harness::number("SECONDS_EACH", 120)?;
+    let docker = cluster.docker().clone().timeout(LONG);
     lab.each(postgres_image)?;
     cluster.ok("volume create host1/pg")?;
     cluster.ok("run -d --name db -v pg:/var/lib/postgresql/data postgres:15")?;
@@ -119,7 +120,8 @@ fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -
     let before = rate()?;
     cluster.flotilla("volume protect pg --replica 1m")?.ok()?;
     until_copied(cluster, "pg", |_| true)?;
-    let (mut pause, mut age) = (0.0_f64, 0.0_f64);
+    let mut pause = 0.0_f64;
+    let mut age = 0.0_f64;
     let protected = thread::scope(|scope| {
         let run = scope.spawn(rate);
         while !run.is_finished() {
@@ -206,8 +208,10 @@ fn unchanged(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> 
 
 /// `GIBIBYTES` is the size of the volume. The first backup includes a trial restore and a prune.
 fn backup(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (size, server) = (harness::number("GIBIBYTES", 4)?, S3::start(lab)?);
-    let (host, docker) = (lab.host(0), cluster.docker().clone().timeout(LONG));
+    let size = harness::number("GIBIBYTES", 4)?;
+    let server = S3::start(lab)?;
+    let host = lab.host(0);
+    let docker = cluster.docker().clone().timeout(LONG);
     server.connect(&cluster.manager.unix())?;
     cluster.ok("volume create host1/data")?;
     let fill = format!("dd if=/dev/urandom of=/v/file bs=1M count={}", size * 1024);
@@ -215,10 +219,8 @@ fn backup(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         .run(&["run", "--rm", "-v", "data:/v", "busybox", "sh", "-c", &fill])?
         .ok()?;
     cluster.flotilla("volume protect data --backup 1h")?.ok()?;
-    let (keeper, mut peak) = (
-        wait::until("the keeper", TIMEOUT, || keeper_pid(host).map(Some))?,
-        0.0_f64,
-    );
+    let keeper = wait::until("the keeper", TIMEOUT, || keeper_pid(host).map(Some))?;
+    let mut peak = 0.0_f64;
     wait::until_true("a trial restore", LONG, || {
         peak = peak.max(peak_of(host, &format!("$(pgrep -P {keeper})"))?);
         Ok(status(&cluster.manager.unix(), "data")?

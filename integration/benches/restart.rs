@@ -53,7 +53,8 @@ fn measure(table: &mut Table) -> Result<()> {
         BOUND,
     );
     // No engine listens at that address, so the connection is refused at once.
-    let (few, many) = (serve(empty.path())?, serve(dir.path())?);
+    let few = serve(empty.path())?;
+    let many = serve(dir.path())?;
     table.at_most(
         "serve the first request (s)",
         &seconds(few),

@@ -64,7 +64,8 @@ fn main() -> ExitCode {
 
 fn services(table: &mut Table, lab: &Lab) -> Result<()> {
     let replicas = harness::number("REPLICAS", 200)?;
-    let (mut times, mut direct) = (KINDS.map(|_| [Vec::new(), Vec::new()]), Vec::new());
+    let mut times = KINDS.map(|_| [Vec::new(), Vec::new()]);
+    let mut direct = Vec::new();
     for _ in 0..harness::number("ROUNDS", 3)? {
         direct.push(bench::manual(lab.hosts(), replicas.try_into()?)?);
         for (kind, [deploys, updates]) in KINDS.into_iter().zip(&mut times) {
@@ -82,7 +83,8 @@ fn services(table: &mut Table, lab: &Lab) -> Result<()> {
     );
     for (column, what, bound) in [(0, "deploy", 0.9), (1, "update 10 at a time", 0.8)] {
         for (transport, times) in TRANSPORTS.iter().zip(own) {
-            let (other, here) = (swarm_mode[column], times[column]);
+            let other = swarm_mode[column];
+            let here = times[column];
             table.headline(
                 &format!("{what}, {transport}"),
                 [&time(other), &time(here)],
@@ -148,7 +150,8 @@ fn losses(table: &mut Table, lab: &Lab) -> Result<()> {
             Ok([subject.lose_follower()?, subject.lose_leader()?])
         })
     };
-    let (swarm_mode, own) = (measure(Kind::SwarmMode)?, measure(Kind::Tcp)?);
+    let swarm_mode = measure(Kind::SwarmMode)?;
+    let own = measure(Kind::Tcp)?;
     table.part("a host loses power", ["swarm mode", "Flotilla", "ratio"]);
     let rows = [
         "a follower's: until tasks run again",

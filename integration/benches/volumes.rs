@@ -19,7 +19,8 @@ fn main() -> ExitCode {
 }
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     for host in [first, second] {
         host.docker(&["create", "--name", "hand", "-v", "hand:/data", "busybox"])?;
     }

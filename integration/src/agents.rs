@@ -70,7 +70,8 @@ pub fn wait_until_replaced(host: &Host, filter: &str, old: &str) -> Result<()> {
 /// Waits until the host has none of the cluster's own containers and images, except those of disk checks.
 pub fn wait_until_removed(host: &Host) -> Result<()> {
     wait::until_true(&format!("{} to be clean", host.name()), TIMEOUT, || {
-        let (containers, images) = (names(host, ALL)?, host.images(&["-f", ALL])?);
+        let containers = names(host, ALL)?;
+        let images = host.images(&["-f", ALL])?;
         ensure!(
             containers.is_empty() && images.is_empty(),
             "found {containers:?} {images:?}"

@@ -71,7 +71,8 @@ impl Counter {
         let counted = Arc::clone(&seen);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (engine, counted) = (engine.clone(), Arc::clone(&counted));
+                let engine = engine.clone();
+                let counted = Arc::clone(&counted);
                 let watcher = Arc::clone(&watcher);
                 thread::spawn(move || {
                     // A broken connection is detected at both ends.
@@ -100,24 +101,25 @@ impl Counter {
 }
 
 fn pass(
-    client: TcpStream,
+    mut client: TcpStream,
     engine: &str,
     seen: &Mutex<Vec<String>>,
     watcher: &Watcher,
 ) -> Result<()> {
-    let engine = TcpStream::connect(engine)?;
+    let mut engine = TcpStream::connect(engine)?;
     client.set_nodelay(true)?;
     engine.set_nodelay(true)?;
     let pending: Arc<Mutex<Option<String>>> = Arc::default();
     let answering = {
-        let (responses, back) = (engine.try_clone()?, client.try_clone()?);
-        let (pending, watcher) = (Arc::clone(&pending), Arc::clone(watcher));
+        let responses = engine.try_clone()?;
+        let back = client.try_clone()?;
+        let pending = Arc::clone(&pending);
+        let watcher = Arc::clone(watcher);
         thread::spawn(move || {
             // A broken connection is detected at both ends.
             drop(pass_back(responses, back, &pending, &watcher));
         })
     };
-    let (mut client, mut engine) = (client, engine);
     let mut reader = Reader::default();
     let mut buffer = [0; 64 << 10];
     while let Ok(count @ 1..) = client.read(&mut buffer) {

@@ -218,7 +218,8 @@ pub fn with_clients(
     work: impl FnOnce() -> Result<()>,
 ) -> Result<Served> {
     thread::scope(|scope| {
-        let (mut running, mut clients) = (Vec::new(), Vec::new());
+        let mut running = Vec::new();
+        let mut clients = Vec::new();
         for request in requests {
             let (is_running, ended) = mpsc::sync_channel::<()>(0);
             running.push(is_running);

@@ -74,7 +74,8 @@ impl Ledger {
             let lost = self.acknowledged_after(&expected, shared);
             let ends = lost.first().zip(lost.last());
             let seconds = ends.map_or(0.0, |(first, last)| last - first);
-            let (rows, has_moved) = (lost.len(), self.sessions[previous].host != host);
+            let rows = lost.len();
+            let has_moved = self.sessions[previous].host != host;
             match self.max_loss.filter(|_| has_moved) {
                 None if rows > 0 => return Err(Violation::Loss(rows)),
                 Some(limit) if seconds > limit => return Err(Violation::ExcessiveLoss(seconds)),
@@ -283,7 +284,8 @@ mod tests {
 
     #[test]
     fn a_failover_is_final() {
-        let (rows, seconds) = (2, 1.0);
+        let rows = 2;
+        let seconds = 1.0;
         assert_eq!(failed_over().failovers, [Failover { rows, seconds }]);
         assert_eq!(
             failed_over().acknowledge(0, 23.0),

@@ -316,7 +316,8 @@ impl<'lab> Managers<'lab> {
         let all = all.as_array().context("no list of containers")?;
         let listed = all.iter().map(|item| {
             let node = text(&item["Labels"]["com.flotilla.node"]);
-            let (id, name) = (text(&item["Id"]), name(item));
+            let id = text(&item["Id"]);
+            let name = name(item);
             // A kept container is listed under an alias of its engine's ID.
             let own = superseded::name_without_suffix(&name)
                 .and_then(|_| superseded::alias_of_prefix(&id));

@@ -35,7 +35,9 @@ impl Pebble {
         validity_seconds: u32,
     ) -> Result<Self> {
         let free = || free_port().map(|port| format!("{}:{port}", lab.gateway()));
-        let (acme, management, dns) = (free()?, free()?, free()?);
+        let acme = free()?;
+        let management = free()?;
+        let dns = free()?;
         let settings = serde_json::json!({"pebble": {
             "listenAddress": acme, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
             "certificate": dir.join("cert.pem"), "privateKey": dir.join("key.pem"), "certificateValidityPeriod": validity_seconds,

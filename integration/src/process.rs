@@ -63,7 +63,8 @@ pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Resul
         pause = (pause * 2).min(Duration::from_millis(20));
     };
     let took = started.elapsed();
-    let (stdout, stderr) = (gather(stdout), gather(stderr));
+    let stdout = gather(stdout);
+    let stderr = gather(stderr);
     if let Some(feeder) = feeder {
         drop(feeder.join());
     }

@@ -158,7 +158,8 @@ impl<'a> Databases<'a> {
     /// Cuts the power of their host at `delay` after a copy, and checks the promoted copies. Then starts the host again,
     /// and checks that it runs no second writer.
     pub fn cut_power(&self, delay: Duration) -> Result<Failover> {
-        let (cluster, manager) = (self.cluster, self.cluster.manager.unix());
+        let cluster = self.cluster;
+        let manager = self.cluster.manager.unix();
         let host = self.lab.host_named(&cluster.node_of("db")?)?;
         wait_for_copy(&manager, "pg")?;
         let standby = status(&manager, "lite")?.standby.context("no standby")?;
@@ -183,7 +184,8 @@ impl<'a> Databases<'a> {
         );
         let last: f64 = self.exec(&["psql", "-Atc", &query])?.parse()?;
         cluster.wait_until_ready(cluster.size())?;
-        let (since, until) = (format!("--since={cut}"), format!("--until={}", now()));
+        let since = format!("--since={cut}");
+        let until = format!("--until={}", now());
         let starts = host.docker(&[
             "events",
             &since,

@@ -35,8 +35,10 @@ pub struct S3 {
 impl S3 {
     /// Starts the server at the lab's gateway.
     pub fn start(lab: &Lab) -> Result<Self> {
-        let (dir, ip) = (tempfile::tempdir_in(lab.dir())?, lab.gateway());
-        let (path, log) = (dir.path().display(), dir.path().join("log"));
+        let dir = tempfile::tempdir_in(lab.dir())?;
+        let ip = lab.gateway();
+        let path = dir.path().display();
+        let log = dir.path().join("log");
         let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
         let actions = ["Admin", "Read", "Write", "List"];
         let identity = json!({"name": "lab", "credentials": credentials, "actions": actions});
@@ -58,7 +60,8 @@ impl S3 {
         let mut server = Command::new("unshare");
         server.args(["--mount", "sh", "-c", &script]);
         let server = Companion::start(server.arg(install::seaweedfs()?), &log)?;
-        let (filer, gateway) = (format!("tcp://{ip}:8888"), format!("tcp://{ip}:8333"));
+        let filer = format!("tcp://{ip}:8888");
+        let gateway = format!("tcp://{ip}:8333");
         let is_ready = || {
             let write = || {
                 http::request(
@@ -101,10 +104,8 @@ impl S3 {
 
     /// Deletes a file of the repository.
     pub fn delete(&self, path: &str) -> Result<()> {
-        let (filer, path) = (
-            format!("tcp://{}:8888", self.ip),
-            format!("/buckets/backups/flotilla/{path}"),
-        );
+        let filer = format!("tcp://{}:8888", self.ip);
+        let path = format!("/buckets/backups/flotilla/{path}");
         let status = http::request(&filer, "DELETE", &path, b"", TIMEOUT)?.status;
         ensure!(status == 204, "the server responded {status}");
         Ok(())

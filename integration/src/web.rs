@@ -48,7 +48,8 @@ pub fn connect(address: &str) -> Result<TcpStream> {
 /// Sends a text and reads until the expected text arrives.
 pub fn talk(stream: &mut TcpStream, text: &str, expected: &str) -> Result<()> {
     stream.write_all(text.as_bytes())?;
-    let (mut received, mut buffer) = (String::new(), [0; 1024]);
+    let mut received = String::new();
+    let mut buffer = [0; 1024];
     while !received.contains(expected) {
         let length = stream
             .read(&mut buffer)

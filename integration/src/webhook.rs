@@ -29,7 +29,8 @@ impl Webhook {
     /// Starts it on this address of the machine.
     pub fn start(ip: &str) -> Result<Self> {
         let listener = TcpListener::bind((ip, 0))?;
-        let (address, shared) = (listener.local_addr()?, Arc::<Shared>::default());
+        let address = listener.local_addr()?;
+        let shared = Arc::<Shared>::default();
         let weak = Arc::downgrade(&shared);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -81,7 +82,8 @@ impl Webhook {
 impl Shared {
     fn serve(&self, mut stream: &TcpStream) -> Result<()> {
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-        let (mut reader, mut length) = (BufReader::new(stream), 0);
+        let mut reader = BufReader::new(stream);
+        let mut length = 0;
         for line in reader.by_ref().lines() {
             match line?.to_ascii_lowercase().split_once(": ") {
                 Some(("content-length", value)) => length = value.parse()?,

@@ -209,7 +209,8 @@ async fn propose(store: &Store<Count>) -> io::Result<f64> {
     let started = now();
     let mut callers = JoinSet::new();
     for _ in 0..CALLERS {
-        let (store, command) = (store.clone(), command.clone());
+        let store = store.clone();
+        let command = command.clone();
         callers.spawn(async move {
             let mut count = 0;
             while started.elapsed() < ROUND {
@@ -229,7 +230,8 @@ async fn propose(store: &Store<Count>) -> io::Result<f64> {
 
 async fn run_leader() -> io::Result<()> {
     let directory = tempfile::tempdir()?;
-    let (one, three) = (directory.path().join("one"), directory.path().join("three"));
+    let one = directory.path().join("one");
+    let three = directory.path().join("three");
     std::fs::create_dir(&one)?;
     std::fs::create_dir(&three)?;
     let single = open(&one, raft_store::NoTransport)?;

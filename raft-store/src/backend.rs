@@ -196,7 +196,8 @@ impl<F: RandomAccessFile> Backend<F> {
         for change in buffered {
             match change {
                 Change::Write(at, bytes) => {
-                    let (from, to) = (relative(*at), relative(at + bytes.len() as u64));
+                    let from = relative(*at);
+                    let to = relative(at + bytes.len() as u64);
                     let skipped = usize::try_from(offset.saturating_sub(*at)).unwrap_or(usize::MAX);
                     if from < to {
                         out[from..to].copy_from_slice(&bytes[skipped..skipped + (to - from)]);

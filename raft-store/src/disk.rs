@@ -192,7 +192,8 @@ impl Disk for MemoryDisk {
             let mut size = 0;
             for (id, bytes) in contents.blobs.range((start, Bound::Unbounded)) {
                 size += bytes.len();
-                let (id, bytes) = (*id, bytes.clone());
+                let id = *id;
+                let bytes = bytes.clone();
                 blobs.push(Blob { id, bytes });
                 if size >= TRANSFER_CHUNK_BYTES {
                     break;

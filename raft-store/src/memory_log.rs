@@ -111,7 +111,8 @@ impl MemoryLog {
         let between = self.entries.range(between).map(size).sum::<u64>();
         self.bytes -= between;
         self.retained_bytes += between;
-        (self.snapshot, self.members) = (snapshot, members);
+        self.snapshot = snapshot;
+        self.members = members;
         self.snapshot_requested.set(false);
         while self.start.index < snapshot.index {
             let fits = snapshot.index - self.start.index <= RETAINED_ENTRIES
@@ -273,7 +274,8 @@ mod tests {
 
     #[test]
     fn new_member_needs_a_snapshot_that_includes_it() {
-        let (new, unavailable) = (7, StorageError::SnapshotTemporarilyUnavailable);
+        let new = 7;
+        let unavailable = StorageError::SnapshotTemporarilyUnavailable;
         let mut log = log(9);
         assert_eq!(log.term(0), Err(StorageError::Compacted.into()));
         assert_eq!(Storage::snapshot(&log, 0, new), Err(unavailable.into()));

@@ -149,7 +149,8 @@ impl<M: Machine> Survivor<M> {
     /// read.
     pub fn force_new_cluster(mut self, disk: &mut impl Disk) -> io::Result<()> {
         // An entry in a new term distinguishes this log from those of the former members.
-        let (index, term) = (self.last + 1, self.term + 1);
+        let index = self.last + 1;
+        let term = self.term + 1;
         self.known.remove(&self.member);
         let members = self.members.only(self.member, self.known);
         let state = M::snapshot(&self.machine.view());
@@ -243,7 +244,8 @@ mod tests {
     fn disk_of_three(byte: u8) -> MemoryDisk {
         let mut disk = disk_of(byte);
         let member = |byte| {
-            let (role, context) = (Role::Voter, Bytes::new());
+            let role = Role::Voter;
+            let context = Bytes::new();
             (id(byte), Member { role, context })
         };
         let members = Members::of([1, 2, 3].map(member));

@@ -209,10 +209,12 @@ mod tests {
 
     #[tokio::test]
     async fn receivers_wake_in_fifo_order() {
-        let (sender, order) = (Sender::new(false), Arc::new(Mutex::new(Vec::new())));
+        let sender = Sender::new(false);
+        let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = tokio::task::JoinSet::new();
         for number in 0..32 {
-            let (mut receiver, order) = (sender.subscribe(), Arc::clone(&order));
+            let mut receiver = sender.subscribe();
+            let order = Arc::clone(&order);
             waiting.spawn(async move {
                 receiver.wait_for(|go| *go).await.expect("sent");
                 order.lock().expect("not poisoned").push(number);

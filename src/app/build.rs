@@ -70,7 +70,8 @@ fn is_release() -> bool {
 
 /// Writes the programs, which are in the order of [`PROGRAMS`]. Missing ones become empty files.
 fn write_all(suffix: &str, programs: Vec<Vec<u8>>) {
-    let (out, mut programs) = (PathBuf::from(variable("OUT_DIR")), programs.into_iter());
+    let out = PathBuf::from(variable("OUT_DIR"));
+    let mut programs = programs.into_iter();
     for (name, ..) in PROGRAMS {
         write(
             &out.join(format!("{name}{suffix}")),

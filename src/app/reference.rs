@@ -56,7 +56,8 @@ fn settings_reference_is_up_to_date() {
         let (before, rest) = help.split_once(" [default: ").unwrap_or((&help, "]"));
         let (default, after) = rest.split_once(']').expect("the bracket is closed");
         let cluster = if KEYS.contains(&key) { "yes" } else { "no" };
-        let (variable, before) = (variable(key), before.trim_end_matches('.'));
+        let variable = variable(key);
+        let before = before.trim_end_matches('.');
         page += &format!(
             "| `{arg}` | `{variable}` | `{key}` | {default} | {cluster} | {before}{after} |\n"
         );

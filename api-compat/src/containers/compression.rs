@@ -42,7 +42,8 @@ const DICTIONARY: [&str; 31] = [
 
 /// For each byte, the set of entries that have it after their first quote, as a bit mask.
 static CANDIDATES: [u32; 256] = {
-    let (mut table, mut entry) = ([0; 256], 0);
+    let mut table = [0; 256];
+    let mut entry = 0;
     while entry < DICTIONARY.len() {
         table[DICTIONARY[entry].as_bytes()[1] as usize] |= 1 << entry;
         entry += 1;
@@ -52,7 +53,8 @@ static CANDIDATES: [u32; 256] = {
 
 /// Compresses compact JSON and appends it to `out`.
 pub(crate) fn compress(json: &[u8], out: &mut Vec<u8>) {
-    let (mut copied, mut at) = (0, 0);
+    let mut copied = 0;
+    let mut at = 0;
     while let Some(&byte) = json.get(at) {
         let entry = (byte == b'"').then(|| entry_at(&json[at..])).flatten();
         let end = at + entry.map_or(1, |(_, length)| length);
@@ -100,7 +102,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn round_trip(json: &str) -> (usize, String) {
-        let (mut encoded, mut long) = (Vec::new(), Vec::new());
+        let mut encoded = Vec::new();
+        let mut long = Vec::new();
         compress(json.as_bytes(), &mut encoded);
         decompress(&encoded, &mut long);
         (encoded.len(), String::from_utf8(long).expect("text"))

@@ -49,7 +49,8 @@ impl LastKnown<'_> {
             Some(time) => time.to_string(),
             None => "0001-01-01T00:00:00Z".to_owned(),
         };
-        let (ports, network_mode) = (ports(&fields.ports), quote(&fields.network_mode));
+        let ports = ports(&fields.ports);
+        let network_mode = quote(&fields.network_mode);
         let body = format!(
             r#"{{"Id":{id},"Created":"{created}","Path":"","Args":[],"State":{{"Status":{state},"Running":false,"Paused":false,"Restarting":false,"OOMKilled":false,"Dead":{dead},"Pid":0,"ExitCode":{code},"Error":{why},"StartedAt":"{started}","FinishedAt":"{finished}"}},"Image":{image_id},"ResolvConfPath":"","HostnamePath":"","HostsPath":"","LogPath":"","Name":{name},"RestartCount":0,"Driver":"","Platform":"linux","MountLabel":"","ProcessLabel":"","AppArmorProfile":"","ExecIDs":null,"HostConfig":{{"Binds":null,"LogConfig":{{"Type":"","Config":{{}}}},"NetworkMode":{network_mode},"PortBindings":{ports},"RestartPolicy":{{"Name":"","MaximumRetryCount":0}}}},"GraphDriver":{{"Data":null,"Name":""}},"Mounts":{mounts},"Config":{{"Hostname":"","Env":[],"Cmd":[],"Image":{image},"Volumes":null,"WorkingDir":"","Entrypoint":null,"Labels":{labels}}},"NetworkSettings":{{"Ports":{ports},"Networks":{networks}}}}}"#,
             id = quote(&fields.id),

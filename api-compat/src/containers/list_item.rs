@@ -460,7 +460,8 @@ impl Template {
             if start == ABSENT {
                 break;
             }
-            let (start, end) = (start as usize, end as usize);
+            let start = start as usize;
+            let end = end as usize;
             let is_kept = match step {
                 Step::Since(since) => version >= since,
                 Step::Image => !has_image_id,
@@ -534,7 +535,8 @@ fn with_comma<'a>(
 
 fn edit_labels<'a>(edit: &mut Edit<'a>, all: Option<View<'a>>, node: &str) {
     if let Some(rendered) = all {
-        let (mut has_files, mut has_socket) = (false, false);
+        let mut has_files = false;
+        let mut has_socket = false;
         edit.members(rendered, |name, _| {
             if labels::is_hidden(name) {
                 has_files |= name == labels::FILES;
@@ -663,7 +665,8 @@ mod tests {
         let template = Template::new(ITEM.as_bytes(), &node(None, false)).expect("an item");
         let (name, id) = template.image().expect("both are there");
         assert_eq!((&*name, &id[..12]), ("busybox", "sha256:5c1b2"));
-        let (mut named, mut by_id) = (Vec::new(), Vec::new());
+        let mut named = Vec::new();
+        let mut by_id = Vec::new();
         template.render(&mut named, ApiVersion::MAX, "running", "Up");
         template.render_with_image_id(&mut by_id, ApiVersion::MAX, "running", "Up");
         let named = String::from_utf8(named).expect("text");
@@ -814,7 +817,8 @@ mod tests {
     fn template_is_smaller_than_its_json() {
         let template =
             Template::new(ITEM.as_bytes(), &node(Some("192.0.2.7"), false)).expect("an item");
-        let (size, item) = (template.size(), ITEM.len());
+        let size = template.size();
+        let item = ITEM.len();
         assert!(size <= item * 4 / 5, "{size} of {item}");
     }
 

@@ -161,7 +161,8 @@ pub fn is_reserved(label: &str) -> bool {
 /// Returns the reserved labels that a container would inherit from the image with this list item, unless its create
 /// request overrides them.
 pub fn inherited(image: View<'_>, body: &mut Body<'_>) -> Vec<&'static str> {
-    let (image_labels, own) = (image.get("Labels"), body.edit().root().get_folded("Labels"));
+    let image_labels = image.get("Labels");
+    let own = body.edit().root().get_folded("Labels");
     let has = |all: Option<View<'_>>, label: &str| all.is_some_and(|all| all.get(label).is_some());
     let mut inherited = RESERVED.to_vec();
     inherited.retain(|label| has(image_labels, label) && !has(own, label));

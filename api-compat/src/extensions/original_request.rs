@@ -66,7 +66,8 @@ impl Requested {
 
     fn add_changes(&mut self, before: View<'_>, after: View<'_>) {
         if let Some((before, after)) = changed(before, after, "Env") {
-            let (before, after) = (strings(before), strings(after));
+            let before = strings(before);
+            let after = strings(after);
             let mut kept = after.iter().peekable();
             let entries = before.into_iter().enumerate();
             self.env = entries
@@ -79,7 +80,8 @@ impl Requested {
         let Some((before, Some(after))) = changed(before, after, "HostConfig") else {
             return;
         };
-        let (had, has) = (log_options(before), log_options(Some(after)));
+        let had = log_options(before);
+        let has = log_options(Some(after));
         self.log_options
             .extend(has.into_iter().filter(|it| !had.contains(it)));
         let Some(before) = before else {
@@ -168,7 +170,8 @@ fn record(
     id: Option<&str>,
 ) -> Vec<u8> {
     let labelled = || {
-        let (before, after) = (View::parse(original).ok()?, View::parse(&edited).ok()?);
+        let before = View::parse(original).ok()?;
+        let after = View::parse(&edited).ok()?;
         let earlier = Requested::in_labels(before.get_folded("Labels"));
         let had_label = earlier.is_some();
         let mut record = earlier.map(carry_over).unwrap_or_default();
@@ -190,7 +193,8 @@ fn changed<'a, 'b>(
     after: View<'b>,
     field: &str,
 ) -> Option<(Option<View<'a>>, Option<View<'b>>)> {
-    let (before, after) = (before.get_folded(field), after.get_folded(field));
+    let before = before.get_folded(field);
+    let after = after.get_folded(field);
     let differs = before.map(|it| it.as_json()) != after.map(|it| it.as_json());
     differs.then_some((before, after))
 }

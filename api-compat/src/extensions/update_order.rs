@@ -71,7 +71,8 @@ fn writable_mount(body: View<'_>) -> Option<String> {
     let binds = host_list(body, "Binds").filter_map(|bind| {
         let bind = bind.str()?;
         let mut parts = bind.splitn(3, ':');
-        let (source, target) = (parts.next()?, parts.next()?);
+        let source = parts.next()?;
+        let target = parts.next()?;
         let is_read_only = parts
             .flat_map(|options| options.split(','))
             .any(|option| option == "ro");

@@ -55,7 +55,8 @@ impl Glob {
     /// Returns true if the pattern matches the whole of `text`.
     pub fn is_match(&self, text: &str) -> bool {
         let text: Vec<char> = text.chars().collect();
-        let (mut token, mut at) = (0, 0);
+        let mut token = 0;
+        let mut at = 0;
         // The backtracking point: on a mismatch, the last star consumes one more character.
         let mut retry: Option<(usize, usize)> = None;
         loop {
@@ -76,7 +77,8 @@ impl Glob {
             match retry {
                 Some((star, consumed)) if text.get(consumed).is_some_and(|c| *c != '/') => {
                     retry = Some((star, consumed + 1));
-                    (token, at) = (star + 1, consumed + 1);
+                    token = star + 1;
+                    at = consumed + 1;
                 }
                 _ => return false,
             }

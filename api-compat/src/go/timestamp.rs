@@ -57,7 +57,8 @@ pub fn parse_go_duration(text: &str) -> Option<i64> {
             .bytes()
             .take_while(|b| !b.is_ascii_digit() && *b != b'.')
             .count();
-        let (digits, name) = (&rest[..number], &rest[number..number + unit]);
+        let digits = &rest[..number];
+        let name = &rest[number..number + unit];
         let nanos: i128 = match name {
             "ns" => 1,
             "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
@@ -197,8 +198,10 @@ fn read_layout(value: &str, layout: &'static str) -> Result<Timestamp, TimeError
         field,
     };
     let mut fields = [1_i64, 1, 1, 0, 0, 0];
-    let (mut nanos, mut offset) = (0_i64, 0_i64);
-    let (mut pattern, mut rest) = (layout, value);
+    let mut nanos = 0_i64;
+    let mut offset = 0_i64;
+    let mut pattern = layout;
+    let mut rest = value;
     while !pattern.is_empty() {
         let Some(element) = ELEMENTS
             .iter()

@@ -21,10 +21,8 @@ pub struct DistributionInspect {
 /// Builds the response from `GET /images/{name}/json?manifests=1`.
 pub fn of_image(image: View<'_>) -> Option<DistributionInspect> {
     let descriptor = image.get("Descriptor")?;
-    let (media_type, digest) = (
-        descriptor.text_of("mediaType"),
-        descriptor.text_of("digest"),
-    );
+    let media_type = descriptor.text_of("mediaType");
+    let digest = descriptor.text_of("digest");
     let size = descriptor.int_of("size");
     if media_type.is_empty() || digest.is_empty() || size <= 0 {
         return None;
@@ -68,7 +66,8 @@ pub fn platforms(response: View<'_>) -> Vec<(String, String)> {
 
 /// Returns the platform of an image whose manifests do not state one.
 fn platform(image: View<'_>) -> Option<String> {
-    let (arch, os) = (image.text_of("Architecture"), image.text_of("Os"));
+    let arch = image.text_of("Architecture");
+    let os = image.text_of("Os");
     let known = !arch.is_empty() && !os.is_empty();
     known.then(|| {
         format!(

@@ -27,7 +27,8 @@ fn created(inspected: &[u8]) -> Option<Timestamp> {
 /// containerd's image store.
 pub fn sole_platform(inspected: &[u8]) -> Option<(String, String)> {
     let view = View::parse(inspected).ok()?;
-    let (os, arch) = (view.text_of("Os"), view.text_of("Architecture"));
+    let os = view.text_of("Os");
+    let arch = view.text_of("Architecture");
     let is_known = !os.is_empty() && !arch.is_empty() && view.get("Descriptor").is_none();
     is_known.then(|| (os.into_owned(), arch.into_owned()))
 }

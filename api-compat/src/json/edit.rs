@@ -180,7 +180,8 @@ impl<'a> Edit<'a> {
 impl Container<'_> {
     /// Returns the span from the opening bracket to the end of the last item, if there is one.
     fn contents(&self) -> Option<Range<usize>> {
-        let (json, start) = (self.view.as_json(), self.view.span().start);
+        let json = self.view.as_json();
+        let start = self.view.span().start;
         let length = json[..json.len() - 1].trim_ascii_end().len();
         (length > 1).then_some(start..start + length)
     }

@@ -88,7 +88,8 @@ impl<'a> View<'a> {
 
     /// Iterates over an object's members in order. Yields nothing for other values.
     pub fn members(&self) -> impl Iterator<Item = Member<'a>> + use<'a> {
-        let (view, mut at) = (*self, self.first_item('{'));
+        let view = *self;
+        let mut at = self.first_item('{');
         std::iter::from_fn(move || {
             let start = at?;
             let (key, end) = view.key_at(start);
@@ -105,7 +106,8 @@ impl<'a> View<'a> {
 
     /// Iterates over an array's elements in order. Yields nothing for other values.
     pub fn elements(&self) -> impl Iterator<Item = Self> + use<'a> {
-        let (view, mut at) = (*self, self.first_item('['));
+        let view = *self;
+        let mut at = self.first_item('[');
         std::iter::from_fn(move || {
             let value = view.value_at(at?);
             at = view.next_item(value.end);
@@ -282,7 +284,9 @@ fn folded(key: &str) -> impl Iterator<Item = char> {
 /// Removes the whitespace between JSON tokens.
 pub fn compact(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
-    let (bytes, mut copied, mut at) = (json.as_bytes(), 0, 0);
+    let bytes = json.as_bytes();
+    let mut copied = 0;
+    let mut at = 0;
     while let Some(byte) = bytes.get(at) {
         at = match byte {
             b'"' => end_of_string(bytes, at),
@@ -344,7 +348,8 @@ fn end_of_value(bytes: &[u8], start: usize) -> usize {
     match bytes.get(start) {
         Some(b'"') => end_of_string(bytes, start),
         Some(b'{' | b'[') => {
-            let (mut depth, mut at) = (0_usize, start);
+            let mut depth = 0_usize;
+            let mut at = start;
             while let Some(byte) = bytes.get(at) {
                 match byte {
                     b'"' => {

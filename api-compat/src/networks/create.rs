@@ -362,10 +362,8 @@ fn check_families(root: View<'_>, configs: &[View<'_>]) -> Result<(), ApiError> 
             .filter_map(|config| cidr::parse(&subnet(config)?));
         blocks.filter(|block| is_family(block.addr())).count()
     };
-    let (ipv4_count, ipv6_count) = (
-        count(|address| address.is_ipv4()),
-        count(|address| address.is_ipv6()),
-    );
+    let ipv4_count = count(|address| address.is_ipv4());
+    let ipv6_count = count(|address| address.is_ipv6());
     let is_too_many = !is_false(root, "EnableIPv4") && ipv4_count > 1
         || is_true(root, "EnableIPv6") && ipv6_count > 1;
     match is_too_many {

@@ -305,7 +305,8 @@ fn on_all_nodes<'n, 'a: 'n>(
     networks: impl Iterator<Item = &'n Network<'a>>,
 ) -> Vec<&'n Network<'a>> {
     if let Some(first) = found.first().filter(|first| is_builtin(&first.name)) {
-        let (id, name) = (&first.id, &first.name);
+        let id = &first.id;
+        let name = &first.name;
         found.extend(networks.filter(|network| network.name == *name && network.id != *id));
     }
     found

@@ -43,7 +43,8 @@ mod tests {
     fn lines_are_reassembled_from_any_chunks() {
         let text = b"one\r\ntwo\n\nrest";
         for size in 1..=text.len() {
-            let (mut lines, mut taken) = (Lines::default(), Vec::new());
+            let mut lines = Lines::default();
+            let mut taken = Vec::new();
             for chunk in text.chunks(size) {
                 lines.add(chunk);
                 taken.extend(std::iter::from_fn(|| lines.take()));

@@ -170,7 +170,8 @@ mod tests {
                 wire.extend(bytes);
             }
             let mut decoder = Decoder::default();
-            let (mut seen, mut open) = (Vec::new(), Vec::new());
+            let mut seen = Vec::new();
+            let mut open = Vec::new();
             for mut piece in wire.chunks(chunk_size) {
                 while let Some(chunk) = decoder.next(&mut piece).expect("known streams") {
                     open.extend_from_slice(chunk.bytes);
@@ -186,7 +187,8 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(0..6_u8, 0..64)) {
-            let (mut decoder, mut input) = (Decoder::default(), bytes.as_slice());
+            let mut decoder = Decoder::default();
+            let mut input = bytes.as_slice();
             while let Ok(Some(_)) = decoder.next(&mut input) {}
         }
     }

@@ -329,7 +329,8 @@ fn credentials(spec: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     if !spec.is_present() {
         return Ok(Vec::new());
     }
-    let (file, registry) = (spec.text("File")?, spec.text("Registry")?);
+    let file = spec.text("File")?;
+    let registry = spec.text("Registry")?;
     match (
         !spec.text("Config")?.is_empty(),
         !file.is_empty(),
@@ -399,7 +400,8 @@ fn references(
     let references = container.objects(list, |reference| {
         let file = reference.object("File")?;
         let mode = file.optional_count("Mode")?.unwrap_or(0o444);
-        let (id, name) = (reference.text(&field("ID"))?, reference.text(&field("Name"))?);
+        let id = reference.text(&field("ID"))?;
+        let name = reference.text(&field("Name"))?;
         if id.is_empty() || name.is_empty() {
             return Err(ApiError::bad_parameter(format!("malformed {kind} reference")));
         }

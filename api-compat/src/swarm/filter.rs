@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn nodes_match_by_engine_and_node_labels() {
-        let (engine_labels, labels) = (labels(&[("a", "1")]), labels(&[("zone", "b")]));
+        let engine_labels = labels(&[("a", "1")]);
+        let labels = labels(&[("zone", "b")]);
         let node = Node {
             id: "n1",
             hostname: "host1",

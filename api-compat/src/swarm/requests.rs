@@ -182,7 +182,8 @@ impl NodeUpdate {
         let invalid = |what: &str, value: &str| {
             ApiError::bad_parameter(format!("invalid {what}: \"{value}\""))
         };
-        let (availability, role) = (spec.text("Availability")?, spec.text("Role")?);
+        let availability = spec.text("Availability")?;
+        let role = spec.text("Role")?;
         Ok(Self {
             labels: spec.map("Labels")?,
             availability: match &*availability.to_ascii_lowercase() {

@@ -112,7 +112,8 @@ fn parts(line: &[u8]) -> (&[u8], &[u8], &[u8]) {
     let Some((end, next)) = split(line) else {
         return (&[], &[], line);
     };
-    let (time, rest) = (&line[..end], &line[next..]);
+    let time = &line[..end];
+    let rest = &line[next..];
     match split(rest) {
         Some((end, next)) => (time, &rest[..end], &rest[next..]),
         None => (time, &[], rest),

@@ -210,7 +210,8 @@ fn cpus(nanos: u64) -> String {
 /// Formats a size as Docker does: four digits and a binary unit.
 pub fn bytes_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let (mut size, mut unit) = (bytes as f64, 0);
+    let mut size = bytes as f64;
+    let mut unit = 0;
     while size >= 1024.0 && unit + 1 < UNITS.len() {
         size /= 1024.0;
         unit += 1;

@@ -54,7 +54,8 @@ pub(crate) fn power_loss(table: &mut Table, lab: &Lab, cluster: &mut Cluster) ->
     web::gets(&entry, "host2")?;
     web::gets(&entry, "host3")?;
     cluster.manager.kill()?;
-    let (endpoint, lost) = (format!("tcp://{entry}"), Instant::now());
+    let endpoint = format!("tcp://{entry}");
+    let lost = Instant::now();
     lab.host(2).power_off()?;
     let request = || {
         let sent = Instant::now();
@@ -90,7 +91,8 @@ pub(crate) fn power_loss(table: &mut Table, lab: &Lab, cluster: &mut Cluster) ->
 /// Both proxies run on the first host and have the same tasks on the second.
 pub(crate) fn rate(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     site(lab, cluster, 3, "--constraint node.hostname==host2")?;
-    let (host, dir) = (lab.host(0), tempfile::tempdir()?);
+    let host = lab.host(0);
+    let dir = tempfile::tempdir()?;
     let baseline = format!("{}:8081", host.address());
     let _nginx = ClientNetwork::of_host(host)?.run(|| nginx(cluster, dir.path(), &baseline))?;
     web::gets(&baseline, "here")?;
@@ -126,7 +128,9 @@ pub(crate) fn memory(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Res
     site(lab, cluster, 3, "--network ov --replicas-max-per-node 1")?;
     let host = lab.host(0);
     agents::only(host, agents::TUNNEL)?;
-    let (names, mut rss, mut pss) = (agents::names(host, ALL)?, 0.0, 0.0);
+    let names = agents::names(host, ALL)?;
+    let mut rss = 0.0;
+    let mut pss = 0.0;
     for name in &names {
         let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", name])?;
         for (field, megabytes) in [("Rss", &mut rss), ("Pss", &mut pss)] {
@@ -175,12 +179,14 @@ fn under_load(
 ) -> Result<()> {
     let ended = AtomicBool::new(false);
     let client = |host| {
-        let (mut requests, mut failed) = (0.0, 0.0);
+        let mut requests = 0.0;
+        let mut failed = 0.0;
         for _ in 0..MAX_ROUNDS {
             // wrk counts a timeout only if it is shorter than the round.
             let run = load(&address(host), &["-t1", "-c16", "-d5s", "--timeout=2s"])?;
             ensure!(run.requests > 0.0, "the ingress stalled");
-            (requests, failed) = (requests + run.requests, failed + run.failed);
+            requests += run.requests;
+            failed += run.failed;
             if ended.load(Ordering::Relaxed) && requests >= REQUESTS / 2.0 / 3.0 {
                 return Ok((requests, failed));
             }

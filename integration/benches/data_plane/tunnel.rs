@@ -59,7 +59,8 @@ pub(crate) fn recovery(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> R
     let mut stream = pair
         .client
         .run(|| web::connect(&format!("{}:7", pair.address)))?;
-    let (host, tunnel) = (lab.host(1), agents::only(lab.host(1), TUNNEL)?);
+    let host = lab.host(1);
+    let tunnel = agents::only(lab.host(1), TUNNEL)?;
     table.part(
         "until packets pass again",
         ["the fault took", "connection", "seconds"],
@@ -100,7 +101,8 @@ fn overlay(lab: &Lab, cluster: &Cluster, name: &str, options: &str) -> Result<Pa
         "network create -d overlay --attachable {options} {name}"
     ))?;
     let run = |index: usize| {
-        let (host, container) = (lab.host(index), format!("{name}{index}"));
+        let host = lab.host(index);
+        let container = format!("{name}{index}");
         cluster.ok(&format!("run -d --name {container} --network {name} -e constraint:node=={} busybox nc -ll -p 7 -e cat", host.name()))?;
         ClientNetwork::of_container(host, &container)
     };
@@ -117,7 +119,8 @@ fn overlay(lab: &Lab, cluster: &Cluster, name: &str, options: &str) -> Result<Pa
 
 /// Connects the hosts themselves, which spares the baseline the containers' bridges. The daemons end with the hosts.
 fn wireguard_go(lab: &Lab) -> Result<Pair> {
-    let (programs, mut keys) = (install::wireguard()?, Vec::new());
+    let programs = install::wireguard()?;
+    let mut keys = Vec::new();
     for host in &lab.hosts()[..2] {
         for program in ["wg", "wireguard-go"] {
             fs::copy(programs.join(program), host.dir().join(program)).context(program)?;
@@ -140,7 +143,8 @@ fn wireguard_go(lab: &Lab) -> Result<Pair> {
 }
 
 fn gigabits(pair: &Pair) -> Result<f64> {
-    let (iperf3, log) = (install::iperf3()?, tempfile::NamedTempFile::new()?);
+    let iperf3 = install::iperf3()?;
+    let log = tempfile::NamedTempFile::new()?;
     let _server = pair.server.run(|| {
         Companion::start(
             Command::new(&iperf3).args(["-s", "--forceflush"]),
@@ -167,7 +171,8 @@ fn round_trip(pair: &Pair) -> Result<()> {
         socket.set_read_timeout(Some(Duration::from_millis(50)))?;
         Ok(socket)
     };
-    let (client, server) = (pair.client.run(bind)?, pair.server.run(bind)?);
+    let client = pair.client.run(bind)?;
+    let server = pair.server.run(bind)?;
     client.send_to(b"x", (pair.address.as_str(), server.local_addr()?.port()))?;
     server.send_to(b"x", server.recv_from(&mut [0])?.1)?;
     client.recv(&mut [0])?;

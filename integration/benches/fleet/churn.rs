@@ -38,7 +38,8 @@ pub(crate) fn churn(table: &mut Table) -> Result<()> {
         &format!("churn, {cluster} (MB)"),
         ["first", "second", "third"],
     );
-    let (mut totals, mut failed) = (Vec::new(), 0);
+    let mut totals = Vec::new();
+    let mut failed = 0;
     for minute in 0..FILLING_MINUTES + minutes {
         failed += one_minute(&mut cluster, minute)?;
         totals.push(show_memory(table, &cluster, minute)?);
@@ -97,7 +98,8 @@ fn show_memory(table: &mut Table, cluster: &Cluster, minute: u64) -> Result<f64>
 }
 
 fn show_growth(table: &mut Table, totals: &mut [f64]) {
-    let (all, some) = (totals.len(), COMPARED.min(totals.len().div_ceil(2)));
+    let all = totals.len();
+    let some = COMPARED.min(totals.len().div_ceil(2));
     let first = quantile(&mut totals[..some], 0.5);
     let last = quantile(&mut totals[all - some..], 0.5);
     table.part(

@@ -45,7 +45,8 @@ impl FromStr for Size {
 
     fn from_str(text: &str) -> Result<Self> {
         let (engines, each) = text.split_once('x').context("no x")?;
-        let (engines, each) = (engines.parse()?, each.parse()?);
+        let engines = engines.parse()?;
+        let each = each.parse()?;
         Ok(Self { engines, each })
     }
 }
@@ -126,7 +127,8 @@ impl Cluster {
     /// Starts a stopped manager and waits until it is synced.
     pub(crate) fn start_manager(&mut self, index: usize) -> Result<Start> {
         let all = self.containers();
-        let (inspects, started) = (self.fleet.inspects(), Instant::now());
+        let inspects = self.fleet.inspects();
+        let started = Instant::now();
         self.managers[index].start_again()?;
         let mut client = Client::connect(&self.managers[index].unix())?;
         poll_slowly("all containers to be listed", || {
@@ -256,7 +258,8 @@ impl Cluster {
 
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Size { engines, each }, managers) = (self.size, self.managers.len());
+        let Size { engines, each } = self.size;
+        let managers = self.managers.len();
         write!(f, "{engines} x {each}, managers: {managers}")
     }
 }

@@ -84,7 +84,8 @@ pub(crate) struct Cost {
 
 impl Cost {
     pub(crate) fn show(&self, table: &mut Table) {
-        let (cpu, memory) = (self.cpu_seconds * 1e3, self.bytes / 1e3);
+        let cpu = self.cpu_seconds * 1e3;
+        let memory = self.bytes / 1e3;
         table.row(
             "  the leader's CPU for each (ms)",
             "",
@@ -102,11 +103,13 @@ impl Cost {
 
 /// Creates and starts containers through the leader.
 pub(crate) fn measure(cluster: &Cluster, prefix: &str, count: usize) -> Result<Cost> {
-    let (endpoint, before) = (cluster.endpoint()?, cluster.usage()?);
+    let endpoint = cluster.endpoint()?;
+    let before = cluster.usage()?;
     let requests = cluster.fleet.by_route();
     let took = seconds(|| create_all(&endpoint, prefix, count))?;
     let requests = cluster.fleet.by_route().since(&requests).work();
-    let (after, count) = (cluster.usage()?, count as f64);
+    let after = cluster.usage()?;
+    let count = count as f64;
     Ok(Cost {
         rate: count / took,
         engine_requests: requests as f64 / count,

@@ -47,7 +47,8 @@ pub(crate) fn losses(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
 
 /// Returns the seconds from a fault until it is detected, and until the node's containers run elsewhere.
 fn lose(cluster: &mut Cluster, fault: Condition) -> Result<[f64; 2]> {
-    let (endpoint, mut client) = (cluster.endpoint()?, cluster.client()?);
+    let endpoint = cluster.endpoint()?;
+    let mut client = cluster.client()?;
     let name = cluster
         .fleet
         .engines()
@@ -148,7 +149,8 @@ fn reconnect_all(
     set_all(Condition::Gone);
     cluster.until_all(State::Down)?;
     cluster.fleet.engines().iter().for_each(|it| meanwhile(it));
-    let (before, mut most) = (cluster.fleet.by_route(), 0.0_f64);
+    let before = cluster.fleet.by_route();
+    let mut most = 0.0_f64;
     let (took, slowest) = under_read_load(cluster.client()?, || {
         set_all(Condition::Well);
         seconds(|| wait_for_resync(cluster, &before, &mut most))

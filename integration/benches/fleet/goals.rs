@@ -12,7 +12,8 @@ pub(crate) fn goals(table: &mut Table) -> Result<()> {
         bail!("SIZES needs three values: a small, a large and a wide cluster");
     };
     let baseline = measure(table, small, 1, |table, cluster| {
-        let (raw, here) = (raw_rate(cluster, small.containers())?, cluster.filled.rate);
+        let raw = raw_rate(cluster, small.containers())?;
+        let here = cluster.filled.rate;
         let what = "creates + starts (ratio)";
         table.at_least(what, &per_second(raw), &per_second(here), here / raw, 0.5);
         Ok(cluster.filled.cpu_seconds)

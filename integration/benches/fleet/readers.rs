@@ -17,7 +17,8 @@ const SAMPLES: usize = 5;
 pub(crate) fn connections(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let endpoints = [cluster.raw_endpoint(), &cluster.endpoint()?];
     let ids = [&cluster.raw, &cluster.fleet].map(|fleet| spread_ids(fleet, WATCHED));
-    let (before, mut most) = (cluster.megabytes()?, 0.0_f64);
+    let before = cluster.megabytes()?;
+    let mut most = 0.0_f64;
     let [raw, here] = interleaved_medians(1, |side| {
         let mut clients = connected(endpoints[side], CONNECTIONS)?;
         let took = seconds(|| inspect_at_once(&mut clients, &ids[side]))?;

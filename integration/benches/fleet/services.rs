@@ -148,7 +148,8 @@ pub(crate) fn roll(client: &mut Client, tasks: usize) -> Result<()> {
 }
 
 pub(crate) fn network(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
-    let (endpoint, mut client) = (cluster.endpoint()?, cluster.client()?);
+    let endpoint = cluster.endpoint()?;
+    let mut client = cluster.client()?;
     let peers = &cluster.fleet.engines()[..PEERS.min(cluster.size.engines)];
     let network = br#"{"Name":"wide","Driver":"overlay"}"#;
     client.request("POST", "/networks/create", network, 201)?;

@@ -75,7 +75,8 @@ impl Agent {
             return Some(json!({"listening": self.configuration["scopes"]}));
         }
         if self.kind == Kind::Keeper {
-            let (key, status) = (keys.current, self.keeper_status.clone()?);
+            let key = keys.current;
+            let status = self.keeper_status.clone()?;
             return serde_json::to_value(keeper::Status { key, ..status }).ok();
         }
         let Some(ingress) = self.ingress() else {
@@ -126,22 +127,22 @@ impl Engine {
                 Kind::Tunnel => filled(new.configuration, agent.tunnel())?,
                 Kind::Keeper | Kind::Sockets => new.configuration,
             };
-            (agent.revision, agent.updates) = (new.revision, agent.updates + 1);
+            agent.revision = new.revision;
+            agent.updates += 1;
             let key = [id.as_bytes().get(..24)?, &new.revision.to_be_bytes()].concat();
             let key = PublicKey(key.try_into().ok()?);
             if agent.phase == Phase::Starting {
-                (agent.phase, agent.keys) = (
-                    Phase::Active,
-                    Some(Keys {
-                        current: key,
-                        next: None,
-                    }),
-                );
+                agent.phase = Phase::Active;
+                agent.keys = Some(Keys {
+                    current: key,
+                    next: None,
+                });
                 let running = state.containers.values_mut().filter(|it| it.phase.is_up());
                 let mut others = running.filter_map(|it| it.agent.as_mut());
                 match others.find(|it| (it.kind, it.phase) == (agent.kind, Phase::Active)) {
                     Some(older) if older.generation < agent.generation => {
-                        (older.phase, agent.keys) = (Phase::Retired, older.keys)
+                        older.phase = Phase::Retired;
+                        agent.keys = older.keys;
                     }
                     Some(_) => agent.phase = Phase::Retired,
                     None => {}

@@ -233,7 +233,8 @@ impl Engine {
         let mut state = self.lock();
         let image = text(&body["Image"]);
         let image_id = state.resolve_image(&image)?.id.clone();
-        let (number, next) = (self.identity.number, state.next);
+        let number = self.identity.number;
+        let next = state.next;
         let id = render::id(number, next);
         let name = name.map_or_else(|| format!("made{next}"), str::to_owned);
         state.name_is_free(&name)?;
@@ -455,7 +456,9 @@ impl Engine {
             other => return Err((400, format!("invalid condition: {other:?}"))),
         };
         let entry = state.resolve_container(reference)?;
-        let (container, up, code) = (entry.id.clone(), entry.phase.is_up(), entry.exit_code);
+        let container = entry.id.clone();
+        let up = entry.phase.is_up();
+        let code = entry.exit_code;
         let (sender, receiver) = mpsc::channel(1);
         if awaited == WaitCondition::NotRunning && !up {
             // The new channel cannot be full.
@@ -672,11 +675,9 @@ impl State {
         let Some(container) = self.containers.get(id) else {
             return;
         };
-        let (name, image, labels) = (
-            container.name.clone(),
-            container.image.clone(),
-            container.labels.clone(),
-        );
+        let name = container.name.clone();
+        let image = container.image.clone();
+        let labels = container.labels.clone();
         let mut attributes = vec![("image", image.as_str()), ("name", name.as_str())];
         attributes.extend(
             labels

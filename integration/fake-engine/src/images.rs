@@ -92,7 +92,8 @@ impl Engine {
     pub(super) fn remove_image(&self, reference: &str, force: bool) -> Result<String, ApiError> {
         let mut state = self.lock();
         let image = state.resolve_image(reference)?.clone();
-        let (id, short) = (&image.id, &image.id[7..19]);
+        let id = &image.id;
+        let short = &image.id[7..19];
         let is_by_id = id.starts_with(reference) || id[7..].starts_with(reference);
         let mut users = state
             .containers
@@ -103,7 +104,8 @@ impl Engine {
                 .clone()
                 .find(|container| container.phase.is_up() == is_up)
         };
-        let (running, stopped) = (by_need(true), by_need(false));
+        let running = by_need(true);
+        let stopped = by_need(false);
         let conflict = |how: &str, reason: &str| {
             let reason = format!("conflict: unable to delete {short} ({how}) - {reason}");
             Err((409, reason))
@@ -193,7 +195,8 @@ impl Engine {
         }
         let mut output = String::new();
         for image in loaded {
-            let (id, tags) = (image.id.clone(), image.tags.clone());
+            let id = image.id.clone();
+            let tags = image.tags.clone();
             let tags_before = Vec::new();
             let fresh = Image {
                 tags: tags_before,
@@ -292,7 +295,8 @@ fn pack(images: &[Image]) -> io::Result<Vec<u8>> {
     ];
     let mut archive = tar::Builder::new(Vec::new());
     for (path, content) in layers.chain(lists.map(|(path, it)| (path.to_owned(), it))) {
-        let (mut header, content) = (tar::Header::new_gnu(), content.to_string());
+        let mut header = tar::Header::new_gnu();
+        let content = content.to_string();
         header.set_size(content.len() as u64);
         archive.append_data(&mut header, path, content.as_bytes())?;
     }
@@ -301,7 +305,8 @@ fn pack(images: &[Image]) -> io::Result<Vec<u8>> {
 
 /// Returns the images of an archive, and the paths of its files.
 fn unpack(archive: &[u8]) -> io::Result<(Vec<Image>, Vec<String>)> {
-    let (mut images, mut files) = (None, Vec::new());
+    let mut images = None;
+    let mut files = Vec::new();
     for entry in tar::Archive::new(archive).entries()? {
         let entry = entry?;
         let path = entry.path()?.display().to_string();

@@ -128,7 +128,8 @@ impl Engine {
             Some(driver) => driver.to_owned(),
         };
         let subnet = state.subnet(&body["IPAM"]["Config"][0]["Subnet"])?;
-        let (id, created_nanos) = (state.fresh_id(), state.tick());
+        let id = state.fresh_id();
+        let created_nanos = state.tick();
         let network = Network {
             id: id.clone(),
             name,
@@ -170,11 +171,9 @@ impl Engine {
     pub(super) fn connect(&self, reference: &str, body: &Value) -> Result<(), ApiError> {
         let mut state = self.lock();
         let container = state.resolve_container(&text(&body["Container"]))?;
-        let (id, name, is_up) = (
-            container.id.clone(),
-            container.name.clone(),
-            container.phase.is_up(),
-        );
+        let id = container.id.clone();
+        let name = container.name.clone();
+        let is_up = container.phase.is_up();
         let joined = match state.resolve_network(reference) {
             Ok(network) => Attachment {
                 name: network.name.clone(),
@@ -232,7 +231,8 @@ impl Engine {
             }
             Err(missing) => return Err(missing),
         };
-        let (id, is_up) = (entry.id.clone(), entry.phase.is_up());
+        let id = entry.id.clone();
+        let is_up = entry.phase.is_up();
         let network = state.resolve_network(reference).cloned();
         let name = match &network {
             Ok(network) => network.name.clone(),

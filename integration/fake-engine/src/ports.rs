@@ -82,8 +82,10 @@ impl State {
                 number => Some(with(number)).filter(is_free),
             };
             bound.push(found.ok_or_else(|| {
-                let (name, endpoint) = (&entry.name, render::id(entry.number, 0));
-                let (address, number) = (&address, binding.number);
+                let name = &entry.name;
+                let endpoint = render::id(entry.number, 0);
+                let address = &address;
+                let number = binding.number;
                 let reason =
                     format!("Bind for {address}:{number} failed: port is already allocated");
                 let doing = "driver failed programming external connectivity on endpoint";

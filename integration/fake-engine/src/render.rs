@@ -240,7 +240,8 @@ pub(super) fn list_item(
             .private
             .split_once('/')
             .unwrap_or((&port.private, "tcp"));
-        let (address, number) = (&port.address, port.number);
+        let address = &port.address;
+        let number = port.number;
         put(
             out,
             format_args!(
@@ -271,7 +272,8 @@ pub(super) fn list_item(
 }
 
 pub(super) fn inspect(container: &Container, networks: &BTreeMap<String, Network>) -> String {
-    let (mut attached, mut mounts) = (String::new(), String::new());
+    let mut attached = String::new();
+    let mut mounts = String::new();
     endpoints(&mut attached, container, networks);
     separated(&mut mounts, &container.mounts, mount);
     let up = container.phase.is_up();
@@ -283,10 +285,8 @@ pub(super) fn inspect(container: &Container, networks: &BTreeMap<String, Network
     let in_bridge = |text: &dyn Fn(&Network) -> String| bridge.map(text).unwrap_or_default();
     let if_up = |text: String| if up { text } else { String::new() };
     // Small numbers would give the IDs of other containers.
-    let (sandbox, layer) = (
-        id(container.number, u64::MAX - 4),
-        id(container.number, u64::MAX - 5),
-    );
+    let sandbox = id(container.number, u64::MAX - 4);
+    let layer = id(container.number, u64::MAX - 5);
     let exposed = set(container.exposed.iter()).map(|ports| format!("\"ExposedPorts\":{ports},"));
     let exposed = exposed.unwrap_or_default();
     let unnamed = container.mounts.iter().filter(|mount| !mount.is_named);
@@ -479,7 +479,8 @@ fn address_in(container: &Container, network: &Network) -> String {
 /// Returns an address in a subnet, by its number.
 fn address(subnet: &str, number: u64) -> String {
     let mut parts = subnet.split(['.', '/']);
-    let (one, two) = (parts.next().unwrap_or("10"), parts.next().unwrap_or("0"));
+    let one = parts.next().unwrap_or("10");
+    let two = parts.next().unwrap_or("0");
     format!("{one}.{two}.{}.{}", number >> 8 & 0xff, number & 0xff)
 }
 
@@ -540,7 +541,8 @@ fn health(container: &Container) -> String {
 /// Formats a duration like Docker, except for the rounding beyond two days.
 fn age(nanos: i64) -> String {
     let seconds = nanos / NANOS;
-    let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
+    let minutes = seconds / 60;
+    let hours = (seconds + 1800) / 3600;
     match seconds {
         ..1 => "Less than a second".to_owned(),
         1 => "1 second".to_owned(),

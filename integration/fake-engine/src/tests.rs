@@ -231,7 +231,8 @@ fn image_is_removed_with_its_last_tag() {
 
 #[test]
 fn saved_images_load_on_another_engine() {
-    let (one, other) = (engine(), engine());
+    let one = engine();
+    let other = engine();
     check(
         &one,
         "POST /images/create?fromSrc=-&repo=it&tag=1&changes=LABEL%20a%3Db -> 200 {\"status\":\"sha256:ID\"}",

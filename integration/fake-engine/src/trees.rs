@@ -17,7 +17,8 @@ impl Engine {
     /// Returns the name and text of the regular files in a directory of a volume.
     #[must_use]
     pub fn files(&self, volume: &str, directory: &str) -> Vec<String> {
-        let (state, prefix) = (self.lock(), format!("files/{volume}/{directory}/"));
+        let state = self.lock();
+        let prefix = format!("files/{volume}/{directory}/");
         let entries = state
             .volumes
             .get(volume)
@@ -108,7 +109,8 @@ pub(super) fn check_bind_sources(body: &Value) -> Result<(), ApiError> {
 
 fn extract(tree: &mut Tree, archive: &[u8]) -> io::Result<()> {
     for entry in Archive::new(archive).entries()? {
-        let (mut entry, mut data) = (entry?, Vec::new());
+        let mut entry = entry?;
+        let mut data = Vec::new();
         let path = entry.path()?.display().to_string();
         entry.read_to_end(&mut data)?;
         if !entry.header().entry_type().is_dir() {

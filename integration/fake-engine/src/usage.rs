@@ -38,14 +38,17 @@ impl Engine {
 
     /// Sets the share of a CPU that each running container uses from now on, in percent.
     pub fn set_cpu_usage(&self, percent: u8) {
-        let (usage, at) = (&mut self.lock().usage, now());
+        let usage = &mut self.lock().usage;
+        let at = now();
         usage.earlier_cpu_nanos = usage.cpu_nanos(at);
-        (usage.cpu_percent, usage.changed_at) = (percent, at);
+        usage.cpu_percent = percent;
+        usage.changed_at = at;
     }
 
     /// Returns one sample of a container's counters.
     pub(super) fn stats(&self, reference: &str) -> Result<String, ApiError> {
-        let (state, at) = (self.lock(), now());
+        let state = self.lock();
+        let at = now();
         let is_up = state.resolve_container(reference)?.phase.is_up();
         let cpu_nanos = if is_up { state.usage.cpu_nanos(at) } else { 0 };
         let stats = json!({

@@ -18,7 +18,8 @@ pub(crate) fn check(input: &[u8]) {
         // Apply the leader's encoding of the command.
         Machine::apply(&mut cluster, 1, &envelope.encode());
     }
-    let (snapshot, mut restored) = (Cluster::snapshot(&cluster), Cluster::new());
+    let snapshot = Cluster::snapshot(&cluster);
+    let mut restored = Cluster::new();
     restored.restore(&snapshot).expect("our own snapshot");
     assert_eq!(Cluster::snapshot(&restored), snapshot);
 }

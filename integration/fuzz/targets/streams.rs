@@ -28,7 +28,8 @@ pub(crate) fn check(input: &[u8]) {
 
 /// Returns the bytes of all frames up to the first bad one. They must not depend on the size of the parts.
 fn output(bytes: &[u8], size: usize) -> Vec<(Stream, u8)> {
-    let (mut decoder, mut output) = (Decoder::default(), Vec::with_capacity(bytes.len()));
+    let mut decoder = Decoder::default();
+    let mut output = Vec::with_capacity(bytes.len());
     for mut part in bytes.chunks(size) {
         while !part.is_empty() {
             match decoder.next(&mut part) {
@@ -71,7 +72,8 @@ fn check_log_line(line: &[u8]) {
 /// Two nodes send the lines alternately.
 fn check_progress(bytes: &[u8], size: usize) {
     let mut merger = Merger::pull(["alpha", "beta"].map(str::to_owned), 2);
-    let (mut lines, mut node) = (Lines::default(), 0);
+    let mut lines = Lines::default();
+    let mut node = 0;
     for part in bytes.chunks(size) {
         lines.add(part);
         while let Some(line) = lines.take() {

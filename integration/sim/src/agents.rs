@@ -123,7 +123,8 @@ async fn deploy(client: &Client) -> Result<(), String> {
 }
 
 async fn inject_faults(client: &Client, rng: &mut SeededRng) {
-    let (world, rates) = (&client.world, rates(rng, false));
+    let world = &client.world;
+    let rates = rates(rng, false);
     world.hosts.iter().for_each(|host| host.set_rates(rates));
     for _ in 0..6 {
         let host = &world.hosts[one_of(rng, &[0, 1, 2])];

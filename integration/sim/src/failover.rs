@@ -122,7 +122,8 @@ async fn deploy(client: &Client, writer: Writer) -> Result<(), String> {
     require(client.enable_overlay().await, "the nodes got no addresses")?;
     let labels = json!({"com.flotilla.replica": "1s", "com.flotilla.failover": "auto", "com.flotilla.backup.verify": "10s"});
     let mounts = json!([{"Type": "volume", "Source": VOLUME, "Target": "/v"}]);
-    let (command, policy) = (["sleep", "100000"], json!({"Name": "always"}));
+    let command = ["sleep", "100000"];
+    let policy = json!({"Name": "always"});
     let spec = json!({"Image": "busybox", "Args": command, "Mounts": mounts});
     let container = json!({"Image": "busybox", "Cmd": command, "HostConfig": {"Mounts": mounts, "RestartPolicy": policy}});
     let mut requests = vec![("/volumes/create", json!({"Name": VOLUME, "Labels": labels}))];
@@ -144,7 +145,8 @@ async fn deploy(client: &Client, writer: Writer) -> Result<(), String> {
 }
 
 async fn inject_fault(client: &Client, keepers: &Shared, rng: &mut SeededRng) {
-    let (world, any) = (&client.world, one_of(rng, &[0, 1, 2]));
+    let world = &client.world;
+    let any = one_of(rng, &[0, 1, 2]);
     let number = one_of(rng, &[any, only_writer(client).unwrap_or(any)]);
     let host = &world.hosts[number];
     match rng.below(8) {
@@ -180,7 +182,8 @@ fn only_writer(client: &Client) -> Result<usize, String> {
 }
 
 async fn writes_steadily(keepers: &Shared, when: &str) -> Result<(), String> {
-    let (before, steps) = (keepers.lock().history.writes, 250);
+    let before = keepers.lock().history.writes;
+    let steps = 250;
     sleep(STEP * steps + STEP / 2).await;
     require(
         keepers.lock().history.writes >= before + u64::from(steps),

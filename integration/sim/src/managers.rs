@@ -116,7 +116,8 @@ impl World {
         number: usize,
         incarnation: &Arc<Incarnation>,
     ) -> impl Transport {
-        let (world, incarnation) = (Arc::downgrade(self), Arc::clone(incarnation));
+        let world = Arc::downgrade(self);
+        let incarnation = Arc::clone(incarnation);
         let from = self.member(number);
         move |message: Message| {
             let Some(world) = world.upgrade().filter(|_| !incarnation.is_over()) else {
@@ -124,7 +125,8 @@ impl World {
             };
             let to = ManagerId::from_bytes(message.to.0);
             for delay in world.peer_links.delays(from, to, &world.steps.faults) {
-                let (message, carrier) = (message.clone(), Arc::clone(&world));
+                let message = message.clone();
+                let carrier = Arc::clone(&world);
                 world.spawn(async move {
                     tokio::time::sleep(delay).await;
                     if let Some(store) = carrier.store_of(to) {
@@ -161,7 +163,8 @@ impl World {
 
     /// Replaces a manager by a new one. It is removed while it runs, or after it was lost with its disk.
     pub(super) async fn replace_manager(self: &Arc<Self>, number: usize, is_lost: bool) {
-        let (old, incarnation) = (self.member(number), self.retire(number));
+        let old = self.member(number);
+        let incarnation = self.retire(number);
         let how = if is_lost { "lost" } else { "removed" };
         self.steps
             .print(format!("manager {} is {how} for good", number + 1));
@@ -278,7 +281,8 @@ struct PeerDial {
 
 impl Dial for PeerDial {
     fn dial(&self) -> DialFuture {
-        let (others, to) = (self.others.clone(), self.to);
+        let others = self.others.clone();
+        let to = self.to;
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             let world = others.world.upgrade().ok_or_else(refused)?;

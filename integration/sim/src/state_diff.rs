@@ -58,7 +58,8 @@ fn networks(before: &Cluster, now: &Cluster) -> Vec<String> {
         }
     }
     for network in now.networks() {
-        let (name, node) = (&network.name, network.node());
+        let name = &network.name;
+        let node = network.node();
         let known = before.network(network.id);
         if known.is_none() {
             lines.push(format!("network {name} is known"));
@@ -86,10 +87,8 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
         if known.is_none() {
             lines.push(format!("volume {name} is known"));
         }
-        let (was, node) = (
-            known.and_then(|known| known.location.bound()),
-            volume.location.bound(),
-        );
+        let was = known.and_then(|known| known.location.bound());
+        let node = volume.location.bound();
         match node.map(|node| node_name(now, node)) {
             _ if was == node => {}
             Some(node) => lines.push(format!("volume {name} is bound to {node}")),
@@ -275,8 +274,10 @@ fn overcommitted(before: &Cluster, now: &Cluster) -> Vec<String> {
     });
     let over = new.filter_map(|placement| {
         let node = now.node(placement.node)?;
-        let (claimed, has) = (now.totals(node.id).claimed, node.capacity());
-        let (wants, generic_capacity) = (placement.claim, now.generic_capacity(node.id));
+        let claimed = now.totals(node.id).claimed;
+        let has = node.capacity();
+        let wants = placement.claim;
+        let generic_capacity = now.generic_capacity(node.id);
         let is_over = (wants.cpu_nanos > 0 && claimed.cpu_nanos > has.cpu_nanos)
             || (wants.memory_bytes > 0 && claimed.memory_bytes > has.memory_bytes)
             || (!placement.generic.is_empty() && generic_capacity.is_overcommitted());

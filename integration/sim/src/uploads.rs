@@ -59,7 +59,8 @@ pub fn upload_cut_short(step: u64) -> LocalBoxFuture<'static, Option<Vec<String>
 }
 
 async fn check_written_data_outlives_uploads(client: &Client) {
-    let (world, data) = (&client.world, Origin::new(PATHS[1], None).data_volume());
+    let world = &client.world;
+    let data = Origin::new(PATHS[1], None).data_volume();
     world
         .hosts
         .iter()

@@ -119,8 +119,10 @@ fn try_seeds(managers: usize, usual: u64) {
         _ => number("SEEDS").unwrap_or(usual),
     };
     let first = number("FIRST").unwrap_or(0);
-    let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
-    let (crashes, refusals) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next = AtomicU64::new(0);
+    let failed = Mutex::new(Vec::new());
+    let crashes = AtomicU64::new(0);
+    let refusals = AtomicU64::new(0);
     let effects = Mutex::new(BTreeMap::<flotilla_sim::Effect, u64>::new());
     let work = || {
         loop {
@@ -173,7 +175,8 @@ fn a_seed_is_deterministic() {
             ..Overrides::default()
         };
         let world = || simulate(flotilla_sim::run_with(seed, managers, overrides.clone()));
-        let (first, second) = (world(), world());
+        let first = world();
+        let second = world();
         let differs = first
             .trace
             .lines()
@@ -223,7 +226,8 @@ fn play_all(directory: &str) {
             Err(why) => Some(format!("{}: {why}", file.display())),
         }
     };
-    let (next, wrong) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let wrong = Mutex::new(Vec::new());
     on_all_cores(|| {
         while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
             let mismatch = play(file);
@@ -258,7 +262,8 @@ fn a_create_is_cut_short_at_each_of_its_steps() {
 /// `STRIDE=1` tries every step.
 #[test]
 fn a_deploy_with_uploads_is_cut_short() {
-    let (stride, mut step) = (number("STRIDE").unwrap_or(19), 1);
+    let stride = number("STRIDE").unwrap_or(19);
+    let mut step = 1;
     while let Some(violations) = simulate(flotilla_sim::upload_cut_short(step)) {
         assert!(violations.is_empty(), "{violations:#?}");
         step += stride;

@@ -131,7 +131,8 @@ struct Row {
 impl Table {
     /// Starts a section and prints its column headers.
     pub fn part(&mut self, title: &str, columns: [&str; 3]) {
-        (self.part, self.columns) = (title.to_owned(), columns.map(str::to_owned));
+        self.part = title.to_owned();
+        self.columns = columns.map(str::to_owned);
         println!(
             "\n{title:<44} {:>14} {:>14} {:>10}",
             columns[0], columns[1], columns[2]
@@ -170,7 +171,8 @@ impl Table {
         bound: f64,
     ) -> Result<()> {
         let medians = interleaved(rounds, &mut probes)?;
-        let (one, other) = (medians[0], medians[1]);
+        let one = medians[0];
+        let other = medians[1];
         self.part(title, [ways[0], ways[1], "ratio"]);
         self.at_most("time", &time(one), &time(other), other / one, bound);
         Ok(())
@@ -229,7 +231,8 @@ impl Table {
         let over = self.rows.iter().filter(|row| row.held == Some(false));
         let mut code = ExitCode::SUCCESS;
         for row in over {
-            let (value, goal) = (&row.shown[2], row.goal.as_deref().unwrap_or_default());
+            let value = &row.shown[2];
+            let goal = row.goal.as_deref().unwrap_or_default();
             eprintln!(
                 "not held: {}: {}: {value}, wanted {goal}",
                 row.part, row.what

@@ -118,9 +118,11 @@ async fn serve(client: TcpStream, proxy_state: Arc<ProxyState>) {
         return;
     };
     tokio::spawn(connection.with_upgrades());
-    let (call, corrupting) = (Arc::new(Mutex::new(call)), proxy_state.corrupting.clone());
+    let call = Arc::new(Mutex::new(call));
+    let corrupting = proxy_state.corrupting.clone();
     let service = service_fn(move |request| {
-        let (call, proxy_state) = (Arc::clone(&call), Arc::clone(&proxy_state));
+        let call = Arc::clone(&call);
+        let proxy_state = Arc::clone(&proxy_state);
         async move { Ok::<_, Infallible>(proxy_state.answer(&call, request).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -216,7 +218,8 @@ fn passed_on(
     let engine = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
         if let (Ok(client), Ok(engine)) = (client.await, engine.await) {
-            let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
+            let mut client = TokioIo::new(client);
+            let mut engine = TokioIo::new(engine);
             // A broken connection is detected at both ends.
             drop(tokio::io::copy_bidirectional(&mut client, &mut engine).await);
         }

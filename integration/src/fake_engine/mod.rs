@@ -168,7 +168,8 @@ impl Fleet {
 
     /// Opens a port through which other programs inject faults and count requests. Returns its URL.
     pub fn open_control_port(&self) -> Result<String> {
-        let (behind, shared) = (self.behind.clone(), Arc::clone(&self.shared));
+        let behind = self.behind.clone();
+        let shared = Arc::clone(&self.shared);
         self.runtime().block_on(control::open(behind, shared))
     }
 

@@ -26,7 +26,8 @@ pub(super) struct Pulls {
 impl Pulls {
     /// Returns the total number of pulls and their peak concurrency.
     pub(super) fn counts(&self) -> (u64, u64) {
-        let (all, most) = (&self.all, &self.most);
+        let all = &self.all;
+        let most = &self.most;
         (all.load(Ordering::Relaxed), most.load(Ordering::Relaxed))
     }
 }

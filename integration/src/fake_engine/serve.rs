@@ -91,7 +91,8 @@ impl ServedEngine {
                 self.of_container(id).unwrap_or_else(stats)
             }
             ["containers", id, "attach"] if post && self.engine.is_switch(id) => {
-                let (engine, id) = (Arc::clone(&self.engine), (*id).to_owned());
+                let engine = Arc::clone(&self.engine);
+                let id = (*id).to_owned();
                 attach(request, |stream| emulate_switch(stream, engine, id))
             }
             ["containers", id, "attach"] if post => {
@@ -152,7 +153,8 @@ async fn pause(duration: Duration) {
 }
 
 async fn send_paced(mut stream: TokioIo<Upgraded>, pace: Pace) -> io::Result<()> {
-    let (mut meter, chunk) = (Meter::new(pace), chunk());
+    let mut meter = Meter::new(pace);
+    let chunk = chunk();
     while let Some(due) = meter.next() {
         tokio::time::sleep_until(due).await;
         stream.write_all(&chunk).await?;

@@ -155,7 +155,8 @@ fn in_order(suites: Vec<Suite>) -> Vec<(Kind, Case)> {
     let kinds = Vec::from_iter(suites.iter().map(|suite| suite.kind.clone()));
     let mut all = Vec::new();
     for Suite { kind, cases } in suites {
-        let (group, count) = (kinds.iter().position(|it| *it == kind), cases.len());
+        let group = kinds.iter().position(|it| *it == kind);
+        let count = cases.len();
         for (index, case) in cases.into_iter().enumerate() {
             let position = (!case.runs_alone, group, index * 1000 / count);
             all.push((position, kind.clone(), case));
@@ -185,7 +186,8 @@ impl Runner {
             Ok(place) => place,
             Err(error) => return not_started(&error),
         };
-        let (lab, started) = (&place.lab, Instant::now());
+        let lab = &place.lab;
+        let started = Instant::now();
         let before: Vec<usize> = lab.hosts().iter().map(|host| host.log().len()).collect();
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(lab)));
         let failure = match outcome {

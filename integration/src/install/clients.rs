@@ -66,7 +66,8 @@ fn install(root: &Path, packages: &[&str]) -> Result<()> {
     if root.exists() {
         fs::remove_dir_all(root).context("cannot remove an incomplete installation")?;
     }
-    let (environment, plugins) = (root.join("usr"), root.join("usr/lib/docker/cli-plugins"));
+    let environment = root.join("usr");
+    let plugins = root.join("usr/lib/docker/cli-plugins");
     let mut create = Command::new("micromamba");
     create
         .args(["create", "--yes", "--quiet", "--channel=conda-forge"])

@@ -85,7 +85,8 @@ fn one_liner(line: &str) -> Option<Source> {
         None => ("", rest),
     };
     let mut words = rest.split_whitespace();
-    let (uri, suite) = (words.next()?, words.next()?);
+    let uri = words.next()?;
+    let suite = words.next()?;
     let components = words.collect::<Vec<_>>().join(" ");
     let mut source = Source(vec![
         ("types".into(), "deb".into()),

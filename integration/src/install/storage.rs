@@ -39,10 +39,8 @@ pub fn stateful_images() -> Result<PathBuf, Unavailable> {
     let cli = cli.map_err(|error| Unavailable(error.to_string()))?;
     client("stateful-images", |root| {
         print_line("fetching PostgreSQL and SQLite (about 40 MB)");
-        let (files, packages) = (
-            root.join("files"),
-            Vec::from_iter(PACKAGES.split_whitespace()),
-        );
+        let files = root.join("files");
+        let packages = Vec::from_iter(PACKAGES.split_whitespace());
         fs::create_dir_all(&files)?;
         Archive::open(OLD_SUITE)?.unpack(&packages, &files)?;
         let mut make = Command::new("sh");

@@ -23,7 +23,8 @@ const PASSED: &str = "all checks have passed";
 
 /// Runs all checks on the kernel of a release, whose version must start with `version`.
 pub fn check(release: Debian, version: &str) -> Result<()> {
-    let (kernel, work) = (release.kernel()?, tempfile::tempdir()?);
+    let kernel = release.kernel()?;
+    let work = tempfile::tempdir()?;
     let mut programs = node_programs()?;
     programs.extend(unit_tests()?);
     fs::write(work.path().join("init"), include_str!("checks.sh"))?;

@@ -15,7 +15,8 @@ use super::Host;
 impl Host {
     /// Runs `docker ps` with these options, which must include `-q` or `--format`.
     pub fn ps(&self, options: &[&str]) -> Result<String> {
-        let (mut arguments, mut format) = (vec!["ps"], "{{.ID}}");
+        let mut arguments = vec!["ps"];
+        let mut format = "{{.ID}}";
         let mut options = options.iter().copied();
         while let Some(option) = options.next() {
             match option {

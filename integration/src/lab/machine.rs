@@ -34,7 +34,8 @@ impl Lab {
             process,
             ip: Ipv4Addr::new(10, self.claim.number, 0, last),
         };
-        let (port, pid) = (format!("machine{serial}"), process.pid);
+        let port = format!("machine{serial}");
+        let pid = process.pid;
         let hardware = format!("02:f1:07:{:02x}:00:{last:02x}", self.claim.number);
         let ip = |at, line: &str| ip_at(at, &line.split(' ').collect::<Vec<_>>());
         let switch = self.switch_process;

@@ -464,7 +464,8 @@ impl Lab {
     /// Connects this machine to the switch.
     fn connect(&self, process: Process) -> Result<()> {
         let pid = process.pid;
-        let (link, address) = (self.claim.link(), format!("{}/24", self.gateway()));
+        let link = self.claim.link();
+        let address = format!("{}/24", self.gateway());
         ip(&[
             "link",
             "add",

@@ -24,10 +24,13 @@ impl Lab {
     /// Moves a host to a private address. A router takes its old address, forwards only the engine's port, and gives
     /// each outgoing flow a random source port.
     pub fn behind_nat<'lab>(&'lab self, host: &'lab Host) -> Result<Nat<'lab>> {
-        let (router, port, public) = (self.add_machine()?, host.port(), host.address());
+        let router = self.add_machine()?;
+        let port = host.port();
+        let public = host.address();
         // The router takes the MAC address too, so that the neighbours' ARP caches stay valid.
         let hardware = host.shell("cat /sys/class/net/eth0/address")?;
-        let (hardware, engine) = (hardware.trim(), host.engine_port());
+        let hardware = hardware.trim();
+        let engine = host.engine_port();
         ip_at(
             self.switch_process,
             &["link", "set", &port, "netns", &router.pid().to_string()],
@@ -77,7 +80,8 @@ impl Nat<'_> {
     }
 
     fn remove(&self) -> Result<()> {
-        let (port, switch) = (self.host.port(), self.lab.switch_process);
+        let port = self.host.port();
+        let switch = self.lab.switch_process;
         self.on_router(&format!(
             "ip link delete eth0; ip link set {port} netns {}",
             switch.pid

@@ -139,7 +139,8 @@ impl Vm {
 
     /// Returns the words of a command that logs in as root.
     pub fn login(&self) -> Result<Vec<String>> {
-        let (ssh, key) = (install::ssh()?.program("ssh")?, self.system.join("id"));
+        let ssh = install::ssh()?.program("ssh")?;
+        let key = self.system.join("id");
         let line = format!(
             "{} -F none -i {} -oBatchMode=yes -oConnectTimeout=30 -oServerAliveInterval=30 -oLogLevel=error \
              -oStrictHostKeyChecking=no -oUserKnownHostsFile=/dev/null root@{}",

@@ -84,13 +84,15 @@ impl Snapshot {
 
     /// Returns the damage on these hosts since the snapshot was taken.
     pub fn damage<'lab>(&self, hosts: impl IntoIterator<Item = &'lab Host>) -> Result<Damage> {
-        let (mut restarted, mut created) = (Vec::new(), Vec::new());
+        let mut restarted = Vec::new();
+        let mut created = Vec::new();
         for host in hosts {
             let now = Self::of([host])?;
             let there = self.running.iter().filter(|it| it.host == host.name());
             let gone = there.filter(|it| !now.running.contains(it));
             restarted.extend(gone.map(|it| it.name.clone()));
-            let (since, until) = (unix_time(self.taken), unix_time(now.taken));
+            let since = unix_time(self.taken);
+            let until = unix_time(now.taken);
             let path = format!("/events?since={since}&until={until}&filters={CREATES}");
             for line in get(host, &path)?.text().lines() {
                 let event: Value = serde_json::from_str(line)?;

@@ -93,7 +93,8 @@ impl<'lab> Workload<'lab> {
 
     fn add_manager(&mut self, Setup(managers, transport): Setup, flags: &[&str]) -> Result<()> {
         let machine = self.lab.add_machine()?;
-        let (mut arguments, mut engines) = (Vec::new(), Vec::new());
+        let mut arguments = Vec::new();
+        let mut engines = Vec::new();
         if managers > 1 {
             arguments.push(format!("--listen=tcp://0.0.0.0:{PORT}"));
             arguments.push(format!("--advertise={}:{PORT}", machine.ip()));

@@ -75,7 +75,8 @@ impl fmt::Display for Selection {
                 writeln!(formatter, "    {name}")?;
             }
         }
-        let (count, minutes) = (self.chosen.len(), self.minutes());
+        let count = self.chosen.len();
+        let minutes = self.minutes();
         writeln!(formatter, "selected {count}, for about {minutes} min")?;
         if self.omitted > 0 {
             let omitted = self.omitted;
@@ -122,7 +123,8 @@ pub(super) fn gate(lists: &Lists, changes: &Changes, commit: &str) -> Selection 
         selection.add(&format!("changed: {}", rule.subject), case, &mut remaining);
     }
 
-    let (reason, mut remaining) = (format!("rotating slice of {commit:.8}"), ROTATING_SECONDS);
+    let reason = format!("rotating slice of {commit:.8}");
+    let mut remaining = ROTATING_SECONDS;
     for case in &shuffled {
         selection.add(&reason, case, &mut remaining);
     }

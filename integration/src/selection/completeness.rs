@@ -63,7 +63,8 @@ pub(super) fn gaps_in_steps(lists: &Lists, script: &str) -> Vec<String> {
         .items
         .iter()
         .filter_map(|it| it.name.strip_prefix(STEP));
-    let (defined, listed) = (BTreeSet::from_iter(defined), BTreeSet::from_iter(listed));
+    let defined = BTreeSet::from_iter(defined);
+    let listed = BTreeSet::from_iter(listed);
     let different = defined.symmetric_difference(&listed);
     different
         .map(|name| format!("full.txt and .ci/full disagree on the step {name}"))
@@ -128,7 +129,8 @@ mod tests {
     fn gaps_of(gate: &str, full: &str, directory: &str, readme: &str) -> String {
         let cases = ["a::one", "a::two", "b::one"].map(str::to_owned);
         let exists = |path: &str| ["src/a", "integration/benches/fleet"].contains(&path);
-        let (lists, directories) = (Lists::parse(gate, full).unwrap(), [directory.to_owned()]);
+        let lists = Lists::parse(gate, full).unwrap();
+        let directories = [directory.to_owned()];
         gaps(&lists, &cases, &directories.into(), readme, exists).join("; ")
     }
 

@@ -41,7 +41,8 @@ impl Lists {
         let mut lists = Self::default();
         for line in content(full) {
             let item = line.split_once(' ').and_then(|(seconds, name)| {
-                let (name, seconds) = (name.trim().to_owned(), seconds.parse().ok()?);
+                let name = name.trim().to_owned();
+                let seconds = seconds.parse().ok()?;
                 Some(Item { name, seconds })
             });
             let item = item.with_context(|| format!("full.txt: expected SECONDS NAME: {line}"))?;

@@ -46,7 +46,8 @@ impl FromStr for Run {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let shard = || {
             let (number, of) = text.split_once('/')?;
-            let (number, of) = (number.trim().parse().ok()?, of.trim().parse().ok()?);
+            let number = number.trim().parse().ok()?;
+            let of = of.trim().parse().ok()?;
             (1 <= number && number <= of && of <= 1000).then_some(Self::Shard { number, of })
         };
         match text {
@@ -76,7 +77,8 @@ pub fn check(cases: &[String]) -> Result<()> {
     }
     // The root package only calls `src/app`, and its tests always run.
     directories.retain(|it| it != "src" && it != "src/tests");
-    let (lists, readme) = (read_lists()?, read("README.md")?);
+    let lists = read_lists()?;
+    let readme = read("README.md")?;
     let exists = |path: &str| root().join(path).exists();
     let mut gaps = completeness::gaps(&lists, cases, &directories, &readme, exists);
     gaps.extend(completeness::gaps_in_steps(&lists, &read(".ci/full")?));

@@ -27,7 +27,8 @@ const FEW_FILES: u64 = 512;
 #[test]
 fn ten_thousand_idle_connections_are_cheap_and_released() -> Result<()> {
     let mut victim = Victim::start()?;
-    let (files, memory) = (victim.files()?, victim.memory()?);
+    let files = victim.files()?;
+    let memory = victim.memory()?;
     let mut idle = Vec::new();
     for _ in 0..5_000 {
         idle.extend([victim.connect()?, pinged(victim.connect()?)?]);

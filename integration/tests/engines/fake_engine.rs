@@ -282,7 +282,8 @@ const OBJECTS: &[&str] = &[
 /// Returns the result of a request: the status, and the message of an error or the members of the response.
 fn observed(endpoint: &str, request: &str) -> Result<(u16, String, BTreeSet<String>)> {
     let mut words = request.splitn(3, ' ');
-    let (method, path) = (words.next().unwrap_or_default(), words.next());
+    let method = words.next().unwrap_or_default();
+    let path = words.next();
     let path = format!("/v1.51{}", path.unwrap_or_default());
     let body = words.next().unwrap_or_default();
     let reply = http::request(endpoint, method, &path, body.as_bytes(), LIMIT)?;

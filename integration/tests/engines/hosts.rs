@@ -104,7 +104,9 @@ fn filtered_bridge(lab: &Lab) -> Result<()> {
 }
 
 fn udp_tasks(lab: &Lab) -> Result<()> {
-    let (cluster, (near, far)) = (Cluster::over(lab)?, (lab.host(0), lab.host(1)));
+    let cluster = Cluster::over(lab)?;
+    let near = lab.host(0);
+    let far = lab.host(1);
     let _filter = far.insert_rule("INPUT -p tcp --dport 4795 -j DROP")?;
     cluster.ok("swarm init")?;
     service(
@@ -192,7 +194,8 @@ fn late_ping(lab: &Lab) -> Result<()> {
         cluster.ok("run --rm busybox true")?;
         Ok(count("node is suspect") <= count("node is ready"))
     })?;
-    let (suspicions, losses) = (count("node is suspect"), count("node is down"));
+    let suspicions = count("node is suspect");
+    let losses = count("node is down");
     host.hang()?;
     wait::until_true("a missed probe", TIMEOUT, || {
         Ok(count("node is suspect") > suspicions)
@@ -247,14 +250,16 @@ fn forwarding(lab: &Lab) -> Result<()> {
 
 /// The user's shell names another engine than the one at the usual socket.
 fn other_engine(lab: &Lab) -> Result<()> {
-    let (host, other) = (lab.host(0), lab.host(1));
+    let host = lab.host(0);
+    let other = lab.host(1);
     let _other = host.set_shell_script(&format!("export DOCKER_HOST={}", other.tcp()))?;
     reaches_only(&over_ssh(lab, host.ssh(), &[])?, other)
 }
 
 /// The endpoint names the host's own socket, and the administrator's command leads elsewhere.
 fn forced_command(lab: &Lab) -> Result<()> {
-    let (host, other) = (lab.host(0), lab.host(1));
+    let host = lab.host(0);
+    let other = lab.host(1);
     let _forced = host.restrict_key(&format!(
         "command=\"docker -H {} system dial-stdio\"",
         other.tcp()
@@ -312,7 +317,8 @@ fn hung_engine(lab: &Lab) -> Result<()> {
 
 /// The rules are those of `ufw limit`.
 fn ssh_limit(lab: &Lab) -> Result<()> {
-    let (host, ssh) = (lab.host(1), lab.ssh()?);
+    let host = lab.host(1);
+    let ssh = lab.ssh()?;
     let new = "INPUT -p tcp --dport 22 -m conntrack --ctstate NEW -m recent";
     let _limit = [
         host.insert_rule(&format!(

@@ -198,7 +198,8 @@ fn private_files(lab: &Lab) -> Result<()> {
 }
 
 fn name_server(lab: &Lab) -> Result<()> {
-    let (host, neighbour) = (lab.host(0), lab.host(1));
+    let host = lab.host(0);
+    let neighbour = lab.host(1);
     let found = run(host, &["busybox", "ping", "-c1", "-W5", neighbour.name()])?;
     ensure!(found.contains(neighbour.address()), "{found}");
     let unknown = [
@@ -310,7 +311,8 @@ fn cut_and_heal(lab: &Lab) -> Result<()> {
 }
 
 fn network_faults(lab: &Lab) -> Result<()> {
-    let (host, here) = (lab.host(1), lab.gateway().parse()?);
+    let host = lab.host(1);
+    let here = lab.gateway().parse()?;
     let cut = lab.block(&Traffic::one_way(&[host.ip()], &[here]))?;
     ensure!(!host.answers(), "a response crossed the cut");
     ensure!(lab.host(0).answers(), "the cut affects another host");
@@ -471,7 +473,8 @@ fn sizes(lab: &Lab) -> Result<()> {
 
 fn old_engine(lab: &Lab) -> Result<()> {
     let other = Lab::start(&Spec::default().and(HostSpec::old()))?;
-    let (old, new) = (other.host(0), lab.host(0));
+    let old = other.host(0);
+    let new = lab.host(0);
     println!("engines: {} and {}", new.version()?, old.version()?);
     ensure!(
         old.version()?.starts_with("20.10."),

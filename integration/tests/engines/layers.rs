@@ -72,7 +72,8 @@ fn expect_complete(host: &Host, image: &str) -> Result<()> {
 }
 
 fn only_missing(lab: &Lab, source: usize, targets: &[usize]) -> Result<()> {
-    let (cluster, source) = (Cluster::over(lab)?, lab.host(source));
+    let cluster = Cluster::over(lab)?;
+    let source = lab.host(source);
     cluster.wait_until_measured()?;
     let targets = Vec::from_iter(targets.iter().map(|index| lab.host(*index)));
     let repository = source.name();
@@ -120,7 +121,9 @@ fn stored_differently(lab: &Lab) -> Result<()> {
 
 /// In containerd's store a local image has a digest, which the CLI adds to the service's spec.
 fn pinned(lab: &Lab) -> Result<()> {
-    let (cluster, source, target) = (Cluster::over(lab)?, lab.host(CONTAINERD), lab.host(CLASSIC));
+    let cluster = Cluster::over(lab)?;
+    let source = lab.host(CONTAINERD);
+    let target = lab.host(CLASSIC);
     extend(&cluster, source, "busybox", "pinned:1", MIB)?;
     let digest = source.docker(&["images", "-q", "--no-trunc", "pinned:1"])?;
     cluster.ok("swarm init")?;
@@ -146,7 +149,8 @@ fn until_all_have(hosts: &[Host], image: &str) -> Result<()> {
 }
 
 fn update(lab: &Lab) -> Result<()> {
-    let (hosts, source) = (&lab.hosts()[..OLD], lab.host(CLASSIC));
+    let hosts = &lab.hosts()[..OLD];
+    let source = lab.host(CLASSIC);
     let cluster = Cluster::of(&lab.endpoints()[..OLD], &[])?;
     cluster.ok("swarm init")?;
     cluster.ok("service create -q --name web --mode global --update-delay 1h --stop-signal KILL busybox sleep 600")?;
@@ -161,7 +165,8 @@ fn update(lab: &Lab) -> Result<()> {
 }
 
 fn compose(lab: &Lab) -> Result<()> {
-    let (hosts, source) = (&lab.hosts()[..2], lab.host(CLASSIC));
+    let hosts = &lab.hosts()[..2];
+    let source = lab.host(CLASSIC);
     let cluster = Cluster::of(&lab.endpoints()[..2], &[])?;
     extend(&cluster, source, "busybox", "replica:1", MIB)?;
     let labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=web";

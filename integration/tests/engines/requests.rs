@@ -220,12 +220,11 @@ fn writable_binds(lab: &Lab) -> Result<()> {
 
 /// Two services share one directory, and each has another. No helper's download is answered until both have begun one.
 fn concurrent_tests(lab: &Lab) -> Result<()> {
-    let (is_armed, downloads) = (
-        Arc::new(AtomicBool::new(false)),
-        Mutex::new(BTreeSet::new()),
-    );
+    let is_armed = Arc::new(AtomicBool::new(false));
+    let downloads = Mutex::new(BTreeSet::new());
     let has_waited_in_vain = Arc::new(AtomicBool::new(false));
-    let (armed, in_vain) = (Arc::clone(&is_armed), Arc::clone(&has_waited_in_vain));
+    let armed = Arc::clone(&is_armed);
+    let in_vain = Arc::clone(&has_waited_in_vain);
     let watcher: Watcher = Arc::new(move |moment, request| {
         let is_download = request.starts_with("GET ") && request.ends_with("/archive");
         if moment == Moment::Arrived && is_download && armed.load(Ordering::SeqCst) {
@@ -286,7 +285,8 @@ fn left_behind(lab: &Lab) -> Result<()> {
 
 /// Managers store the smaller tree, and the node the larger one.
 fn edited_file(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (counted(lab)?.0, lab.host(0));
+    let cluster = counted(lab)?.0;
+    let host = lab.host(0);
     let file = "services: {app: {image: busybox, command: sleep 600, stop_signal: SIGKILL, volumes: ['./site:/site:ro']}}";
     for (name, bytes) in [("small", 6 << 20), ("large", 20 << 20)] {
         let project = Project::new(&cluster, name, file)?;
@@ -635,17 +635,17 @@ fn watch(cluster: &Cluster, page: &str, words: &str) -> Result<Wire> {
 }
 
 fn open_pages(lab: &Lab) -> Result<()> {
-    let (shown, hidden) = (
-        Counter::before(&lab.host(0).tcp())?,
-        Counter::before(&lab.host(1).tcp())?,
-    );
+    let shown = Counter::before(&lab.host(0).tcp())?;
+    let hidden = Counter::before(&lab.host(1).tcp())?;
     let cluster = Cluster::of(&[shown.endpoint(), hidden.endpoint()], WITHOUT_SAMPLING)?;
     let run = |node| {
         cluster.ok(&format!(
             "run -d -e constraint:node=={node} busybox sleep 600"
         ))
     };
-    let (one, _, _) = (run("host1")?, run("host1")?, run("host2")?);
+    let one = run("host1")?;
+    run("host1")?;
+    run("host2")?;
     settled(&shown)?;
     settled(&hidden)?;
     let mut open = Vec::new();

@@ -477,7 +477,8 @@ fn host_networks(lab: &Lab) -> Result<()> {
     contains(&output, "have port 7070/tcp taken (by h")?;
     cluster.ok("rm -f h1 h2 h3 u1")?;
     // Unmanaged containers count too, and so do the ports that an image exposes.
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     for host in [first, second] {
         host.docker(&[
             "run",

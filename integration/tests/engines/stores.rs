@@ -41,7 +41,8 @@ fn cases() -> Vec<Case> {
 
 /// An engine with containerd's store fails to report sizes while it removes a container.
 fn sizes(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (Cluster::over(lab)?, lab.host(1));
+    let cluster = Cluster::over(lab)?;
+    let host = lab.host(1);
     let create = |_| host.docker(&["create", "busybox", "true"]);
     let ids = (0..12).map(create).collect::<Result<Vec<_>>>()?;
     std::thread::scope(|scope| {
@@ -62,7 +63,8 @@ fn id_on(host: &Host, name: &str) -> Result<String> {
 fn one_id(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     for (round, from) in [(0, 0), (1, 1)] {
-        let (source, other) = (lab.host(from), lab.host(1 - from));
+        let source = lab.host(from);
+        let other = lab.host(1 - from);
         let name = format!("large:{round}");
         images::create(source, &name, 1 << 20)?;
         let id = id_on(source, &name)?;
@@ -207,9 +209,12 @@ fn warned(lab: &Lab) -> Result<()> {
 fn offline(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
     let cluster = Cluster::over(lab)?;
-    let (own, containerd) = (lab.host(0), lab.host(1));
+    let own = lab.host(0);
+    let containerd = lab.host(1);
     let name = |tag: &str| format!("{}/some/it:{tag}", registry.address());
-    let (pulled, of_own, nowhere) = (name("pulled"), name("own"), name("nowhere"));
+    let pulled = name("pulled");
+    let of_own = name("own");
+    let nowhere = name("nowhere");
     for (host, name, bytes) in [(containerd, &pulled, 1 << 20), (own, &of_own, 2 << 20)] {
         images::create(host, name, bytes)?;
         host.docker(&["push", name])?;
@@ -228,7 +233,8 @@ fn offline(lab: &Lab) -> Result<()> {
     ensure!(online.status == 200, "{online:?}");
     ensure!(call(&of_own)?.status == 200 && call(&nowhere)?.status == 404);
     drop(registry);
-    let (online, offline) = (online.json()?, call(&pulled)?.json()?);
+    let online = online.json()?;
+    let offline = call(&pulled)?.json()?;
     ensure!(
         online["Descriptor"].is_object() && offline["Descriptor"] == online["Descriptor"],
         "{offline}, the registry: {online}"

@@ -59,7 +59,8 @@ fn from_format_1(lab: &Lab) -> Result<()> {
         .flotilla(&format!("node update {second} --availability drain"))?
         .ok()?;
     let inspect = "inspect -f '{{.Id}} {{.State.StartedAt}}' db drained";
-    let (before, port) = (cluster.ok(inspect)?, cluster.ok("port db")?);
+    let before = cluster.ok(inspect)?;
+    let port = cluster.ok("port db")?;
     let port = port.lines().next().and_then(|line| line.rsplit(':').next());
 
     cluster.manager.kill()?;
@@ -97,10 +98,8 @@ fn protected_volume(lab: &Lab) -> Result<()> {
     manager.use_program(Some(releases::program(releases::V0_3_0)?));
     manager.start_again()?;
     let mut cluster = Cluster::behind(manager, engines.len())?;
-    let (endpoint, password) = (
-        cluster.manager.unix(),
-        cluster.manager.data().with_file_name("password"),
-    );
+    let endpoint = cluster.manager.unix();
+    let password = cluster.manager.data().with_file_name("password");
     std::fs::write(&password, "secret")?;
     let line = format!(
         "volume repository host3:/srv/backups --password-file {}",
@@ -121,10 +120,8 @@ fn protected_volume(lab: &Lab) -> Result<()> {
     let before = cluster.ok(inspect)?;
 
     cluster.manager.kill()?;
-    let (standby, copy) = (
-        lab.host_named(&standby)?,
-        "/var/lib/docker/volumes/flotilla-keeper-*/_data/copies/data/tree/file",
-    );
+    let standby = lab.host_named(&standby)?;
+    let copy = "/var/lib/docker/volumes/flotilla-keeper-*/_data/copies/data/tree/file";
     standby.shell(&format!("echo damage | dd of=$(echo {copy}) conv=notrunc"))?;
     cluster.manager.use_program(None);
     cluster.manager.start_again()?;
@@ -243,10 +240,8 @@ fn deploy(lab: &Lab, managers: &Managers<'_>) -> Result<()> {
 fn exercise(lab: &Lab, managers: &Managers<'_>, stage: &str) -> Result<()> {
     for index in ALL {
         let docker = |line: &str| managers.run(index, line)?.ok();
-        let (name, node) = (
-            format!("{stage}-{index}"),
-            lab.host((index + 1) % MANAGERS).name(),
-        );
+        let name = format!("{stage}-{index}");
+        let node = lab.host((index + 1) % MANAGERS).name();
         docker(&format!(
             "run -d --name {name} --network back -e constraint:node=={node} {SLEEP}"
         ))?;

@@ -279,7 +279,8 @@ fn deliver(core: &mut Core, body: &Body) -> Vec<Output> {
         to: MEMBER,
         body: body.encode(),
     };
-    let (mut inputs, mut others) = (vec![Input::Message(message)], Vec::new());
+    let mut inputs = vec![Input::Message(message)];
+    let mut others = Vec::new();
     while let Some(input) = inputs.pop() {
         for output in core.step(at(0), input) {
             match output {
@@ -295,7 +296,9 @@ fn deliver(core: &mut Core, body: &Body) -> Vec<Output> {
 fn from_leader(kind: MessageType, term: u64) -> Body {
     let mut message = eraftpb::Message::new();
     message.set_msg_type(kind);
-    (message.from, message.to, message.term) = (LEADER.raft_id(), MEMBER.raft_id(), term);
+    message.from = LEADER.raft_id();
+    message.to = MEMBER.raft_id();
+    message.term = term;
     if kind == MessageType::MsgSnapshot {
         let roles = [(LEADER, Role::Voter), (MEMBER, Role::Learner)];
         let members = Members::of(roles.map(|(id, role)| {
@@ -344,7 +347,10 @@ proptest! {
     #[test]
     fn every_ticket_is_answered_once(steps in prop::collection::vec((0u8..7, 0u64..30), 1..80)) {
         let mut core = leader();
-        let (mut now, mut ticket, mut on_disk, mut applied) = (0, 0, 1, 1);
+        let mut now = 0;
+        let mut ticket = 0;
+        let mut on_disk = 1;
+        let mut applied = 1;
         let mut writes = Vec::new();
         let mut snapshots = Vec::new();
         let mut pending = std::collections::BTreeSet::new();

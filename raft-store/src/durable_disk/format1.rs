@@ -123,7 +123,8 @@ impl Format1Log {
         }
         let mut ids = ids.iter().copied().peekable();
         while ids.peek().is_some() {
-            let (mut blobs, mut size) = (Vec::new(), 0);
+            let mut blobs = Vec::new();
+            let mut size = 0;
             while size < TRANSFER_CHUNK_BYTES
                 && let Some(id) = ids.next()
             {
@@ -147,7 +148,8 @@ impl Format1Log {
 
     /// Returns the write that installs `state` as the snapshot. Its index follows the last entry, so it is never 0.
     fn install(&self, state: Bytes) -> Write {
-        let (index, term) = (self.disk.meta.last + 1, self.stored.hard.term + 1);
+        let index = self.disk.meta.last + 1;
+        let term = self.stored.hard.term + 1;
         Write {
             hard: Some(HardState {
                 term,

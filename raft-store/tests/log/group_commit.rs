@@ -106,7 +106,9 @@ async fn exchange(leader: &mut Member, follower: &mut Member) {
 async fn pair() -> (Member, Member) {
     let mut leader = Member::open(MEMBERS[0], MemoryDisk::new()).expect("it opens");
     let mut follower = Member::open(MEMBERS[1], MemoryDisk::joining()).expect("it opens");
-    let (store, member, context) = (leader.store.clone(), MEMBERS[1], Bytes::new());
+    let store = leader.store.clone();
+    let member = MEMBERS[1];
+    let context = Bytes::new();
     for change in [Change::Add { member, context }, Change::Promote(member)] {
         let running = async {
             for _ in 0..50 {

@@ -574,7 +574,8 @@ fn random_faults_preserve_agreement_and_durability() {
         let text = std::env::var(name).ok();
         text.map_or(default, |text| text.parse().expect("a number"))
     };
-    let (first, seeds) = (number("FIRST", 0), number("SEEDS", 60));
+    let first = number("FIRST", 0);
+    let seeds = number("SEEDS", 60);
     for seed in first..first + seeds {
         let outcome = std::panic::catch_unwind(|| trial(seed));
         if let Err(panic) = outcome {

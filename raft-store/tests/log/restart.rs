@@ -279,7 +279,8 @@ async fn a_proposal_waits_for_two_syncs() {
     let disk = disk.expect("creates");
     let store = Store::open(IDENTITY.member, Journal::default(), disk, options()).expect("opens");
     for number in 0..40 {
-        let (before, length) = (file.syncs(), file.len().expect("known"));
+        let before = file.syncs();
+        let length = file.len().expect("known");
         propose(&store, 1, number).await;
         let grew = file.len().expect("known") > length;
         assert_eq!(

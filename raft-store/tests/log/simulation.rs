@@ -446,7 +446,9 @@ fn bit_flip_is_detected_or_harmless() {
 #[test]
 fn resized_file_is_rejected_or_complete() {
     for sample in samples() {
-        let (name, bytes, expected) = (sample.name, sample.bytes, sample.stored);
+        let name = sample.name;
+        let bytes = sample.bytes;
+        let expected = sample.stored;
         let mut rng = SeededRng::new(3);
         let len = bytes.len() as u64;
         let fixed = [

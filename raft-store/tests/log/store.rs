@@ -117,7 +117,8 @@ type Proposed = tokio::task::JoinHandle<Result<Applied, ProposeError>>;
     reason = "these tests join what they spawn"
 )]
 fn propose(store: &Store<Journal>, text: &str, deadline: Instant) -> Proposed {
-    let (store, text) = (store.clone(), text.to_owned());
+    let store = store.clone();
+    let text = text.to_owned();
     tokio::spawn(async move { store.propose([0; 16], text.into(), deadline).await })
 }
 

@@ -94,7 +94,8 @@ pub(super) fn log_filter(text: &str) -> Result<String, Problem> {
 }
 
 pub(super) fn api_version(text: &str) -> Result<ApiVersion, Problem> {
-    let (min, max) = (ApiVersion::MIN, ApiVersion::MAX);
+    let min = ApiVersion::MIN;
+    let max = ApiVersion::MAX;
     ApiVersion::parse(text.strip_prefix(['v', 'V']).unwrap_or(text))
         .filter(|version| (min..=max).contains(version))
         .ok_or_else(|| Problem::ApiVersion(text.to_owned()))

@@ -268,7 +268,8 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
-        let (verify, home) = (("DOCKER_TLS_VERIFY", "1"), ("HOME", "/home/a"));
+        let verify = ("DOCKER_TLS_VERIFY", "1");
+        let home = ("HOME", "/home/a");
         let files = ("DOCKER_CERT_PATH", "/certs");
         check("tcp://h:1", &[files, home], "tcp://h:1");
         check("tcp://h:1", &[verify, files, home], "tcp://h:1?tls=/certs");

@@ -94,7 +94,8 @@ impl Audit {
 struct BadTime;
 
 fn time(text: &str) -> Result<Timestamp, BadTime> {
-    let (text, now) = (text.trim(), clock::now());
+    let text = text.trim();
+    let now = clock::now();
     let ago = || {
         now.checked_sub(flotilla_model::parse::read_duration(text).ok()?)
             .ok()

@@ -65,7 +65,9 @@ pub(super) fn table(all: &[CertificateWithRole], now: Timestamp) -> String {
                 None if one.expires <= now => format!("Expired {}", day(one.expires)),
                 None => format!("Valid until {}", day(one.expires)),
             };
-            let (name, by, id) = (one.name.clone(), one.issued_by.clone(), one.id.clone());
+            let name = one.name.clone();
+            let by = one.issued_by.clone();
+            let id = one.id.clone();
             [
                 name,
                 status,
@@ -163,7 +165,8 @@ bob      Expired 1970-01-03       1970-01-01   local       7a
 ci       Revoked 1970-01-02       1970-01-01   local       7a
 ";
         assert_eq!(table(&all, day(3)), expected);
-        (all[0].role, all[0].team) = ("deployer".parse().unwrap(), Some("shop".to_owned()));
+        all[0].role = "deployer".parse().unwrap();
+        all[0].team = Some("shop".to_owned());
         assert!(table(&all, day(3)).contains("alice    deployer   shop   Valid until"));
     }
 }

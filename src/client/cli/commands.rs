@@ -173,10 +173,8 @@ impl ClientCommand {
 pub fn with_grouped_help(program: clap::Command) -> clap::Command {
     let mut built = program.clone();
     built.build();
-    let (header, literal) = (
-        *built.get_styles().get_header(),
-        *built.get_styles().get_literal(),
-    );
+    let header = *built.get_styles().get_header();
+    let literal = *built.get_styles().get_literal();
     let mut list = String::new();
     for (title, names) in GROUPS {
         list += &format!("{header}{title}:{header:#}\n");
@@ -185,10 +183,8 @@ pub fn with_grouped_help(program: clap::Command) -> clap::Command {
             .filter_map(|name| built.find_subcommand(name))
             .filter(|it| !it.is_hide_set())
         {
-            let (name, about) = (
-                command.get_name(),
-                command.get_about().map(StyledStr::to_string),
-            );
+            let name = command.get_name();
+            let about = command.get_about().map(StyledStr::to_string);
             list += &format!(
                 "  {literal}{name:<14}{literal:#}{}\n",
                 about.unwrap_or_default()

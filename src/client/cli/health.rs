@@ -163,7 +163,8 @@ pub(crate) async fn filtered<T: DeserializeOwned>(
     path: &str,
     conditions: &[(&str, &str)],
 ) -> Result<Vec<T>, Error> {
-    let (mut filters, mut query) = (Filters::default(), Query::default());
+    let mut filters = Filters::default();
+    let mut query = Query::default();
     for (key, value) in conditions {
         filters.add(key, value);
     }
@@ -195,7 +196,8 @@ pub(crate) fn completed_slots(service: &Value, tasks: &[Value]) -> u64 {
 }
 
 fn service_problem(service: &Value, completed: u64) -> Option<Problem> {
-    let (spec, status) = (&service["Spec"], &service["ServiceStatus"]);
+    let spec = &service["Spec"];
+    let status = &service["ServiceStatus"];
     let object = format!("service {}", spec["Name"].as_str()?);
     let is_job = ["ReplicatedJob", "GlobalJob"].map(|mode| spec["Mode"].get(mode).is_some());
     let [running, desired] = ["RunningTasks", "DesiredTasks"].map(|key| status[key].as_u64());

@@ -119,7 +119,8 @@ fn table(all: &[ListedManager]) -> String {
     let headers = ["ID", "ADDRESS", "ROLE", "REACHABLE", "BEHIND", "VERSION"];
     let mut rows = vec![headers.map(str::to_owned)];
     rows.extend(all.iter().map(|listed| {
-        let (one, build) = (&listed.manager, listed.build.as_ref());
+        let one = &listed.manager;
+        let build = listed.build.as_ref();
         let role = match one.role {
             ManagerRole::Leader => "leader",
             ManagerRole::Voter => "voter",

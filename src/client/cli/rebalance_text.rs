@@ -20,7 +20,8 @@ pub(super) fn plan(planned: &Rebalance) -> String {
     let mut rows = vec![["NODE", "RESERVED", "CONTAINERS"].map(str::to_owned)];
     let percent = |usage: &Usage| format!("{}%", (usage.reserved_per_mille + 5) / 10);
     rows.extend(planned.nodes.iter().map(|node| {
-        let (before, after) = (&node.before, &node.after);
+        let before = &node.before;
+        let after = &node.after;
         [
             node.node.clone(),
             format!("{} -> {}", percent(before), percent(after)),

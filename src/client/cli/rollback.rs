@@ -40,7 +40,8 @@ impl Rollback {
     }
 
     async fn restore(&self, client: &Client, out: &mut dyn Write) -> anyhow::Result<()> {
-        let (target, options) = (path(&self.name, "rollback"), &self.options);
+        let target = path(&self.name, "rollback");
+        let options = &self.options;
         let request = |revision, dry_run| RollbackRequest {
             revision,
             dry_run,

@@ -96,10 +96,8 @@ impl Options {
         let Some(id) = plan.id.as_ref().filter(|_| self.detach != Some(true)) else {
             return Ok(());
         };
-        let (target, mut shown) = (
-            path(name, &format!("rollouts/{id}")),
-            RolloutStatus::default(),
-        );
+        let target = path(name, &format!("rollouts/{id}"));
+        let mut shown = RolloutStatus::default();
         while !shown.done {
             let status = poll(managers, &target).await?;
             if !self.quiet {
@@ -114,7 +112,8 @@ impl Options {
         let revisions: Vec<ProjectRevision> = get(managers, &path(name, "revisions"))
             .await
             .unwrap_or_default();
-        let (name, latest) = (name.rsplit('/').next().unwrap_or(name), revisions.last());
+        let name = name.rsplit('/').next().unwrap_or(name);
+        let latest = revisions.last();
         let _ = writeln!(
             out,
             "{name} is deployed{}",
@@ -157,7 +156,8 @@ fn print_changes(
     now: &RolloutStatus,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (none, mut shown) = (BTreeMap::new(), &before.services);
+    let none = BTreeMap::new();
+    let mut shown = &before.services;
     if let Some(error) = now
         .error
         .as_ref()

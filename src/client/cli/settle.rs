@@ -28,7 +28,8 @@ impl Settle {
         mut check: impl AsyncFnMut() -> Result<()>,
     ) -> Result<()> {
         let progress = Progress::new(format!("Waiting until {goal}"), out);
-        let (started, mut passing_since) = (clock::instant(), None);
+        let started = clock::instant();
+        let mut passing_since = None;
         loop {
             let outcome = check().await;
             let now = clock::instant();

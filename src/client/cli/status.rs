@@ -67,10 +67,12 @@ struct Report {
 
 impl Report {
     fn summary(&self, now: Timestamp) -> String {
-        let (nodes, unknown) = (&self.members.nodes, |_| "unknown".to_owned());
+        let nodes = &self.members.nodes;
+        let unknown = |_| "unknown".to_owned();
         let running: usize = ready(nodes).map(|it| it.running).sum();
         let work = |it: &Work| {
-            let (services, failing) = (count(it.services, "service"), it.problems.len());
+            let services = count(it.services, "service");
+            let failing = it.problems.len();
             format!(
                 "{} running, {services}, {failing} failing",
                 count(running, "container")

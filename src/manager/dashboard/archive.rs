@@ -52,7 +52,8 @@ impl Content {
             return Ok(Self::dir(entries, 1));
         }
         let first = entries.next().ok_or(io::ErrorKind::UnexpectedEof)??;
-        let (item, mut start) = (Item::of(&first), Vec::new());
+        let item = Item::of(&first);
+        let mut start = Vec::new();
         if item.kind.is_dir() {
             return Ok(Self::dir(entries, 2));
         }
@@ -84,7 +85,8 @@ impl Content {
 
 impl Item {
     fn of(entry: &Entry<'_, impl Read>) -> Self {
-        let (header, path) = (entry.header(), entry.path().unwrap_or_default());
+        let header = entry.header();
+        let path = entry.path().unwrap_or_default();
         let target = entry
             .link_name_bytes()
             .filter(|_| header.entry_type().is_symlink());

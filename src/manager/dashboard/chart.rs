@@ -75,7 +75,8 @@ impl Axis {
 
     /// Returns a line through the values. It breaks where one is unknown, and a lone value is a dot.
     pub(super) fn path(self, values: &[(i64, Option<f64>)], top: f64) -> String {
-        let (mut path, mut last) = (String::new(), None);
+        let mut path = String::new();
+        let mut last = None;
         for (at, value) in values {
             let y = value.map(|it| (HEIGHT - (it / top).min(1.0) * HEIGHT).round() as i64);
             let point = y.map(|y| (self.x(*at), y));

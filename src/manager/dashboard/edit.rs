@@ -138,10 +138,8 @@ fn set(spec: &mut Value, field: &str, text: &str) -> Result<(), FormError> {
 
 /// Returns the fields with the values that the spec has.
 fn values(spec: &Value) -> Vec<(&'static str, String)> {
-    let (task, replicas) = (
-        &spec["TaskTemplate"],
-        spec["Mode"]["Replicated"]["Replicas"].as_u64(),
-    );
+    let task = &spec["TaskTemplate"];
+    let replicas = spec["Mode"]["Replicated"]["Replicas"].as_u64();
     let image = task["ContainerSpec"]["Image"].as_str().unwrap_or_default();
     let variables = task["ContainerSpec"]["Env"]
         .as_array()

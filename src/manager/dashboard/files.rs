@@ -117,7 +117,8 @@ impl Text {
     }
 
     fn of_file(item: &Item, start: &[u8]) -> Self {
-        let (all, shown) = (size(item.size_bytes), start.len() as u64);
+        let all = size(item.size_bytes);
+        let shown = start.len() as u64;
         if !item.kind.is_file() || start.contains(&0) {
             return Self::note(Cell::text(format!(
                 "{all}, and not text: docker cp fetches it."

@@ -226,16 +226,15 @@ fn mark(entry: &Entry) -> Option<&'static str> {
 
 /// Returns the command that reserves what the replicas use, unless the reservation is about right.
 fn suggestion(service: &Service, points: &[(i64, Sample)]) -> Option<String> {
-    let (used, resources) = (
-        suggest_reservation(points)?,
-        service.spec.read().ok()?.task.resources,
-    );
+    let used = suggest_reservation(points)?;
+    let resources = service.spec.read().ok()?.task.resources;
     let is_close =
         |reserved: u64, used: u64| (used / 2..=used.saturating_mul(2)).contains(&reserved);
     let is_right = is_close(resources.reserved_cpu_nanos, used.cpu_nanos)
         && is_close(resources.reserved_memory_bytes, used.memory_bytes);
     (!is_right).then(|| {
-        let (cpus, memory) = (used.cpu_nanos as f64 / 1e9, size(used.memory_bytes));
+        let cpus = used.cpu_nanos as f64 / 1e9;
+        let memory = size(used.memory_bytes);
         format!(
             "docker service update --reserve-cpu {cpus} --reserve-memory {memory} {}",
             service.name

@@ -87,7 +87,8 @@ impl Source {
 
     /// Returns the link to the log page.
     pub(super) fn link(&self) -> Cell {
-        let (mut query, (key, name)) = (Query::default(), self.field());
+        let mut query = Query::default();
+        let (key, name) = self.field();
         query.set(key, name);
         Cell::text("Logs").to(format!("logs?{}", query.encode()))
     }
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn lines_are_merged_searched_and_bounded() {
-        let (mut world, mut lines) = (World::new(2), Lines::default());
+        let mut world = World::new(2);
+        let mut lines = Lines::default();
         let [web, db] = [(1, "web"), (2, "db")]
             .map(|(on, name)| world.starts(reservation(on, on, name, &[], &[]), json!({})));
         let at = |second| Timestamp::from_second(second).unwrap();

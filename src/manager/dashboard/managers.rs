@@ -18,7 +18,8 @@ pub fn page(managers: &[Manager], search: &Search) -> Page {
 
 fn headline(managers: &[Manager]) -> Headline {
     let voters = || managers.iter().filter(|it| it.role != ManagerRole::Learner);
-    let (all, reachable) = (voters().count(), voters().filter(|it| it.reachable).count());
+    let all = voters().count();
+    let reachable = voters().filter(|it| it.reachable).count();
     let sentence = match reachable.checked_sub(all / 2 + 1) {
         _ if voters().all(|it| it.role != ManagerRole::Leader) => {
             Cell::state("No leader: nothing can be changed", Tone::Bad)

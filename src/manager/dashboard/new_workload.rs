@@ -174,7 +174,8 @@ fn has_shell_syntax(command: &str) -> bool {
                 .chars()
                 .all(|it| it.is_ascii_alphanumeric() || it == '_')
     };
-    let (mut quote, mut letters) = (None, command.chars());
+    let mut quote = None;
+    let mut letters = command.chars();
     while let Some(letter) = letters.next() {
         match (quote, letter) {
             (Some(open), _) if letter == open => quote = None,

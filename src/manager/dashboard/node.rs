@@ -60,7 +60,8 @@ fn row(view: &View<'_>, node: &Node) -> Vec<Cell> {
         .claimed
         .saturating_add(counts.unmanaged_claims);
     let share = |kind: Kind| {
-        let (part, all) = (reserved.of(kind), node.capacity().of(kind));
+        let part = reserved.of(kind);
+        let all = node.capacity().of(kind);
         Cell::text(format!("{} of {}", kind.amount(part), kind.amount(all))).ranked(part)
     };
     let disk = view.cluster.disks(node.id).and_then(|it| it.fullest());

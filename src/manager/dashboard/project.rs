@@ -175,10 +175,8 @@ impl Project {
             .map(|one| container::tone(view, one))
             .chain(services)
             .collect();
-        let (done, desired) = (
-            tones.iter().filter(|tone| **tone == Tone::Good).count() as u64,
-            tones.len() as u64,
-        );
+        let done = tones.iter().filter(|tone| **tone == Tone::Good).count() as u64;
+        let desired = tones.len() as u64;
         match tones.contains(&Tone::Bad) {
             true => Cell::state(format!("Degraded {done}/{desired}"), Tone::Bad),
             false => Progress {

@@ -187,7 +187,8 @@ impl Search {
         found: &[T],
         mut row: impl FnMut(&T) -> Vec<Cell>,
     ) -> (Table, Pager) {
-        let (is_sortable, title) = (found.len() <= MAX_SORTED, self.sort.trim_start_matches('-'));
+        let is_sortable = found.len() <= MAX_SORTED;
+        let title = self.sort.trim_start_matches('-');
         let is_descending = self.sort.starts_with('-');
         let mut found: Vec<_> = found.iter().collect();
         if let Some(at) = columns

@@ -56,7 +56,8 @@ pub(super) fn table(
 
 /// Returns the path, old value and new value of each changed setting.
 pub(super) fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
-    let (before, now) = (settings(before), settings(now));
+    let before = settings(before);
+    let now = settings(now);
     let paths: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let shown = |path: &String, settings: &Settings| match settings.get(path) {
         Some(_) if role < Role::All && !PUBLIC.iter().any(|public| path.starts_with(*public)) => {

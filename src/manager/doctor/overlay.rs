@@ -207,7 +207,8 @@ async fn start_container(probe: &Probe, plan: &Plan, host: usize) -> Result<(), 
 }
 
 async fn until_connected(probe: &Probe, plan: &Plan) -> Result<(), Failure> {
-    let (name, request) = (switch_name(plan), json!(SwitchRequest::Report));
+    let name = switch_name(plan);
+    let request = json!(SwitchRequest::Report);
     let mut problem = String::new();
     for _ in 0..ATTEMPTS {
         let status = probe.send(&name, &request, SwitchStatus::read).await?;

@@ -134,7 +134,8 @@ impl Plan {
         keys: &BTreeMap<usize, Keys>,
     ) -> tunnel::Configuration {
         let peers = own.neighbours(all).filter_map(|it| {
-            let (address, keys) = (it.address, *keys.get(&it.number)?);
+            let address = it.address;
+            let keys = *keys.get(&it.number)?;
             Some((it.number.to_string(), tunnel::Peer { address, keys }))
         });
         let owners = own.neighbours(all).chain([own]);
@@ -253,7 +254,8 @@ mod tests {
             ),
         ];
         for (fault, is_encrypted, expected) in cases {
-            let (plan, mut all) = (Plan::new(0, is_encrypted, 1450), healthy(2));
+            let plan = Plan::new(0, is_encrypted, 1450);
+            let mut all = healthy(2);
             let connected: BTreeSet<_> = all.iter().map(|it| plan.listener(it)).collect();
             for peer in &mut all {
                 peer.observed.connected.clone_from(&connected);

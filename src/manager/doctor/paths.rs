@@ -79,10 +79,8 @@ impl Peer {
         let Some(sources) = self.blocked(all, port) else {
             return finding("open");
         };
-        let (blocked, fix) = (
-            finding(&format!("blocked from {sources}")),
-            allow(port, &sources),
-        );
+        let blocked = finding(&format!("blocked from {sources}"));
+        let fix = allow(port, &sources);
         match port.needed_if {
             Some(condition) => blocked.warning(format!("if {condition}, {fix}")),
             None => blocked.failure(fix),
@@ -149,7 +147,8 @@ impl Peer {
 }
 
 fn allow(port: Port, sources: &str) -> String {
-    let (protocol, number) = (port.protocol(), port.number);
+    let protocol = port.protocol();
+    let number = port.number;
     format!(
         "allow it in each firewall on the way (see docs/hosts.md); on this host: `iptables -I INPUT -p {protocol} --dport {number} -s {sources} -j ACCEPT`"
     )

@@ -81,7 +81,8 @@ impl Probe {
             tcp_ports: vec![PORT],
             ..Setup::default()
         };
-        let (port, mut body) = (format!("{PORT}/tcp"), self.body(BRIDGE, &setup));
+        let port = format!("{PORT}/tcp");
+        let mut body = self.body(BRIDGE, &setup);
         body["ExposedPorts"] = json!({&port: {}});
         body["HostConfig"]["PublishAllPorts"] = json!(true);
         self.start(BRIDGE, body).await?;
@@ -189,11 +190,14 @@ impl Probe {
     }
 
     async fn start(&self, name: &str, mut body: Value) -> Result<(), Error> {
-        (body["Entrypoint"], body["Labels"]) = (json!([EXECUTABLE]), json!({}));
+        body["Entrypoint"] = json!([EXECUTABLE]);
+        body["Labels"] = json!({});
         let host = &mut body["HostConfig"];
-        (host["AutoRemove"], host["RestartPolicy"]) = (json!(true), json!({"Name": "no"}));
+        host["AutoRemove"] = json!(true);
+        host["RestartPolicy"] = json!({"Name": "no"});
         host["LogConfig"] = json!({"Type": "none"});
-        let (name, node) = (self.object(name), &self.host.info.name);
+        let name = self.object(name);
+        let node = &self.host.info.name;
         self.record(Kind::Container, name.clone());
         let create = self
             .host
@@ -220,7 +224,8 @@ impl Probe {
     }
 
     fn record(&self, kind: Kind, name: String) {
-        let (mut objects, object) = (self.objects.borrow_mut(), (kind, name));
+        let mut objects = self.objects.borrow_mut();
+        let object = (kind, name);
         if !objects.contains(&object) {
             objects.push(object);
         }

@@ -181,7 +181,8 @@ impl Survey {
 
 impl<'a> Subject<'a> {
     async fn contact(member: &'a Member, fleet: &Fleet) -> Self {
-        let (endpoint, sent) = (&member.endpoint, clock::now());
+        let endpoint = &member.endpoint;
+        let sent = clock::now();
         let facts = fleet.contact(endpoint, &provisional_name(member)).await;
         let findings = match &facts {
             Ok(facts) => {
@@ -254,7 +255,8 @@ impl<'a> Subject<'a> {
 
     /// Gives the host the program of the tunnel.
     async fn import_agents(&mut self, survey: &Survey, plan: &Plan) -> Option<()> {
-        let (arch, probe) = (&self.facts.as_ref()?.arch, self.probe.as_ref()?);
+        let arch = &self.facts.as_ref()?.arch;
+        let probe = self.probe.as_ref()?;
         let Some(program) = SwitchImage::for_node(&survey.images, Program::Agents, arch) else {
             let why = format!("not checked: this build has no agents for {arch}");
             let fix = "build them and set `switch-image`; see docs/networking.md";

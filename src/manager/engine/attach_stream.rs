@@ -134,7 +134,8 @@ mod tests {
 
     /// Returns a pool with one connection, and the engine's end of that.
     fn idle() -> (IdleStreams, DuplexStream) {
-        let (idle, (near, far)) = (IdleStreams::default(), tokio::io::duplex(64));
+        let idle = IdleStreams::default();
+        let (near, far) = tokio::io::duplex(64);
         idle.put(AGENT, AttachStream::new(Box::new(near)));
         (idle, far)
     }

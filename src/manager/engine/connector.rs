@@ -180,7 +180,8 @@ mod tests {
     async fn connections_beyond_the_budget_are_closed_after_their_request() {
         let budget = Budget::new(2);
         let [first, second] = ["a", "b"].map(|name| {
-            let (server, name) = (Arc::<Server>::default(), name.parse().expect("a name"));
+            let server = Arc::<Server>::default();
+            let name = name.parse().expect("a name");
             let client = Client::with_budget(name, Arc::<Server>::clone(&server), Some(&budget));
             (server, client)
         });

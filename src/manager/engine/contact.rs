@@ -129,7 +129,8 @@ impl Contact {
 
 /// Removes the claims of other clusters from a node's engine.
 pub(crate) async fn reject_claims(host: &Host) -> Result<(), Error> {
-    let (volumes, own) = (host.volumes(), claim_name(&host.info.cluster.to_string()));
+    let volumes = host.volumes();
+    let own = claim_name(&host.info.cluster.to_string());
     for claim in volumes.claims.iter().filter(|it| **it != own) {
         tracing::warn!(node = %host.info.name, "a manager of another cluster has tried to add this node");
         host.within(TIMEOUT, host.remove_volume(claim)).await?;

@@ -81,7 +81,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for Output<R> {
         context: &mut Context<'_>,
         output: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut space, before) = ([0; 16 << 10], output.filled().len());
+        let mut space = [0; 16 << 10];
+        let before = output.filled().len();
         let length = space.len().min(output.remaining());
         // Returning nothing would mean the end of the stream.
         while output.filled().len() == before {
@@ -115,7 +116,8 @@ mod tests {
                 frames,
                 decoder: Decoder::default(),
             };
-            let (mut buffer, mut all) = (vec![0; size], Vec::new());
+            let mut buffer = vec![0; size];
+            let mut all = Vec::new();
             while let length @ 1.. = output.read(&mut buffer).await.unwrap() {
                 all.extend_from_slice(&buffer[..length]);
             }

@@ -142,7 +142,8 @@ impl Monitor {
         let liveness = match signal {
             ProbeResult::Succeeded => {
                 self.silent_since = now;
-                (self.first_refusal, self.last_refusal) = (None, None);
+                self.first_refusal = None;
+                self.last_refusal = None;
                 self.was_reached = true;
                 Liveness::Ready
             }

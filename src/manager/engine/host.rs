@@ -291,7 +291,8 @@ impl Host {
         let mut evidence = Evidence::clone(&before);
         change(&mut evidence);
         if evidence != *before {
-            let (host, serving) = (evidence.host, evidence.serving_count());
+            let host = evidence.host;
+            let serving = evidence.serving_count();
             tracing::info!(?host, serving, "checked the host of an unresponsive engine");
             self.observe(|node| node.evidence = Arc::new(evidence));
         }
@@ -468,7 +469,8 @@ impl Host {
     /// Like [`Self::call`], on behalf of a client. Reads take turns, so that any number of them leaves the engine time for
     /// probes and for the manager's own requests.
     pub async fn call_for_client(&self, call: EngineCall) -> Result<EngineReply, Error> {
-        let (method, reply) = (call.method.clone(), self.call(call));
+        let method = call.method.clone();
+        let reply = self.call(call);
         self.in_turn(&method, reply).await
     }
 

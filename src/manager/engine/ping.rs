@@ -153,7 +153,8 @@ mod tests {
     impl Dial for SlowEngine {
         fn dial(&self) -> DialFuture {
             self.dials.fetch_add(1, Ordering::Relaxed);
-            let ((client, mut server), delay) = (tokio::io::duplex(1024), self.delay);
+            let (client, mut server) = tokio::io::duplex(1024);
+            let delay = self.delay;
             spawn_detached(tracing::Span::none(), async move {
                 tokio::time::sleep(delay).await;
                 while server.read(&mut [0; 1024]).await.is_ok_and(|read| read > 0) {
@@ -172,10 +173,8 @@ mod tests {
         });
         let node = "host1".parse().expect("a name");
         let client = Arc::new(Client::new(node, Arc::<SlowEngine>::clone(&engine)));
-        let (endpoint, lag) = (
-            endpoint.parse().expect("an endpoint"),
-            RuntimeLag::default(),
-        );
+        let endpoint = endpoint.parse().expect("an endpoint");
+        let lag = RuntimeLag::default();
         let mut pinger = Pinger::new(&client, &endpoint, &lag);
         let mut results = String::new();
         for _ in 0..6 {

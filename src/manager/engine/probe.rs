@@ -156,7 +156,8 @@ mod tests {
 
     impl Dial for SlowEngine {
         fn dial(&self) -> DialFuture {
-            let (delay, (near, far)) = (self.0, tokio::io::duplex(1024));
+            let delay = self.0;
+            let (near, far) = tokio::io::duplex(1024);
             spawn_detached(tracing::Span::none(), async move {
                 let mut lines = BufReader::new(far).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
@@ -181,8 +182,10 @@ mod tests {
     async fn seconds_until_down(lag_millis: u64, ping_millis: u64) -> Option<u32> {
         let engine = SlowEngine(Duration::from_millis(ping_millis));
         let fleet = Fleet::new(Arc::new(engine), Tasks::new());
-        let (id, cluster) = (NodeId::from_bytes([1; 16]), ClusterId::from_bytes([1; 16]));
-        let (name, endpoint) = ("n1".parse(), "tcp://engine.invalid:2375".parse());
+        let id = NodeId::from_bytes([1; 16]);
+        let cluster = ClusterId::from_bytes([1; 16]);
+        let name = "n1".parse();
+        let endpoint = "tcp://engine.invalid:2375".parse();
         let info = NodeInfo::new(id, name.unwrap(), None, endpoint.unwrap(), cluster, false);
         let host = fleet.add(info, Facts::remembered(None, clock::now()), None);
         for second in 1..=60 {

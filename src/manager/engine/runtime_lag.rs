@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn the_longest_delay_counts_for_a_second() {
-        let (lag, start) = (RuntimeLag::default(), clock::instant());
+        let lag = RuntimeLag::default();
+        let start = clock::instant();
         for (due, now, expected) in [
             (0, 100, 0),
             (0, 300, 300),
@@ -114,7 +115,8 @@ mod tests {
             (200, 60_000, (false, 1100)),
             (30_000, 60_000, (false, 3500)),
         ] {
-            let (lag, due) = (RuntimeLag::default(), clock::instant());
+            let lag = RuntimeLag::default();
+            let due = clock::instant();
             lag.record(due, due + millis(late));
             sleep(millis(late)).await;
             let started = tokio::time::Instant::now();

@@ -151,7 +151,8 @@ pub(super) fn unresolved_names(
     images: &Images,
     found: &FoundImages,
 ) -> (BTreeSet<String>, BTreeSet<String>) {
-    let (mut names, mut pulled) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut pulled = BTreeSet::new();
     for image in touched {
         let Some(name) = image.name else { continue };
         let is_known = match images.named(&name) {

@@ -105,12 +105,11 @@ mod tests {
     /// Returns the milliseconds until the last of 100 jobs starts, if every job takes `each` and a timer has
     /// been this `late`.
     async fn last_begins(each: Duration, late: Duration) -> u128 {
-        let (lag, now) = (
-            Arc::<RuntimeLag>::default(),
-            flotilla_runtime::clock::instant(),
-        );
+        let lag = Arc::<RuntimeLag>::default();
+        let now = flotilla_runtime::clock::instant();
         lag.record(now, now + late);
-        let (throttle, begun) = (Throttle::new(lag), Instant::now());
+        let throttle = Throttle::new(lag);
+        let begun = Instant::now();
         let one = |_| {
             throttle.take(async {
                 let waited = begun.elapsed();

@@ -170,7 +170,8 @@ mod tests {
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let udp = std::net::UdpSocket::bind("[::1]:0")
             .or_else(|_| std::net::UdpSocket::bind("127.0.0.1:0"));
-        let (tcp, udp) = (tcp.local_addr(), udp.expect("a port"));
+        let tcp = tcp.local_addr();
+        let udp = udp.expect("a port");
         let found: Ports = in_use().collect();
         assert!(found.contains(&(Protocol::Tcp, tcp.expect("bound").port())));
         assert!(found.contains(&(Protocol::Udp, udp.local_addr().expect("bound").port())));

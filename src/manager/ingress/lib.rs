@@ -245,7 +245,8 @@ impl IngressServer {
                 warnings.extend(self.ingress_warnings(&ingress.spec(), &ingress.ports).await);
             }
             for claim in created.ports.iter().filter(on_all) {
-                let (node, port) = (&created.node, IngressPort::from(&claim.port));
+                let node = &created.node;
+                let port = IngressPort::from(&claim.port);
                 if let Some(taken) = self.check_conflict(node, claim) {
                     warnings.push(taken);
                 } else if let Err(why) = self.check_can_listen(node, port).await {

@@ -79,7 +79,8 @@ impl LocalIngress for Listeners {
             let cluster = self.core.cluster();
             let _changing = self.changing.lock().await;
             for claim in ports {
-                let (protocol, number) = (claim.port.protocol, claim.port.number);
+                let protocol = claim.port.protocol;
+                let number = claim.port.number;
                 // A service keeps its port: the container was refused, or the engine refuses it.
                 if !cluster.is_ingress_port(protocol, number)
                     && let Some(port) = port_id(protocol, number)

@@ -66,10 +66,8 @@ impl IngressServer {
                 else {
                     continue;
                 };
-                let (cluster, token) = (
-                    self.manager.cluster_id().to_string(),
-                    self.manager.agents.handover_token(node),
-                );
+                let cluster = self.manager.cluster_id().to_string();
+                let token = self.manager.agents.handover_token(node);
                 match tokio::task::spawn_blocking(move || {
                     handover::offer(&cluster, token, socket.as_fd())
                 })

@@ -86,7 +86,8 @@ impl Managers {
                 link_thread::spawn(tracing::info_span!("manager", %member), receiving);
             }
             InboundPeer::Removed(stream, member) => {
-                let (links, store) = (self.links.clone(), self.store.clone());
+                let links = self.links.clone();
+                let store = self.store.clone();
                 let receiving = links.receive(stream, member, store, true);
                 spawn_detached(tracing::info_span!("removed manager", %member), receiving);
             }

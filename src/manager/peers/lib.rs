@@ -250,7 +250,8 @@ struct PeerDial {
 
 impl Dial for PeerDial {
     fn dial(&self) -> DialFuture {
-        let (managers, manager) = (Arc::clone(&self.managers), self.manager);
+        let managers = Arc::clone(&self.managers);
+        let manager = self.manager;
         Box::pin(async move { managers.connect(manager).await })
     }
 }

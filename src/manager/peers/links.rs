@@ -183,7 +183,8 @@ impl Links {
                 Ok(stream) => {
                     state.phase.store(UP, Ordering::Release);
                     tracing::info!("connected to another manager");
-                    (backoff, was_logged) = (BACKOFF.initial, false);
+                    backoff = BACKOFF.initial;
+                    was_logged = false;
                     self.exchange(stream, member, &mut outgoing, &store, |_| true)
                         .await
                 }

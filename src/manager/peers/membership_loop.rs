@@ -34,7 +34,8 @@ impl Managers {
         let mut status = self.store.status();
         let mut ended = std::pin::pin!(self.store.ended());
         let mut last_problem = String::new();
-        let (own, mut reported_in) = (self.contact(), None);
+        let own = self.contact();
+        let mut reported_in = None;
         loop {
             let now = status.borrow_and_update();
             let work = async {

@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_drops_the_build_is_notified_once() {
-        let (own, mut status) = (contact("a:1"), status("v1@a:1 *v2@b:1"));
+        let own = contact("a:1");
+        let mut status = status("v1@a:1 *v2@b:1");
         let me = status.members.get_mut(&status.member).expect("a member");
         me.context = Contact::of("a:1", own.level, None).write();
         let next = |own, reported_in| next_action(&status, Some(own), reported_in);

@@ -53,7 +53,8 @@ impl Managers {
             if cluster.feature_level() < KEY_ROTATION {
                 return Err(Error::TooOld);
             }
-            let (generation, key) = (cluster.key_rotations().len() + 1, clock::random_bytes());
+            let generation = cluster.key_rotations().len() + 1;
+            let key = clock::random_bytes();
             let current = Keyring::id_of(self.links.keys().seal().keyring().current());
             // The first request keeps attempts that cannot succeed from leaving keys behind.
             for request in [
@@ -194,7 +195,8 @@ impl Managers {
 
     /// Makes the last key that the log names the current one.
     async fn switch_key(&self) -> io::Result<()> {
-        let (cluster, links) = (self.store.view(), self.links.clone());
+        let cluster = self.store.view();
+        let links = self.links.clone();
         if cluster.key_rotations().len() <= links.keys().seal().generation() {
             return Ok(());
         }

@@ -71,7 +71,8 @@ async fn rotate(all: &[&Machine]) -> Key {
 
 /// Returns true if a member with this key can keep a connection of any kind.
 async fn accepts(machine: &Machine, key: Key) -> bool {
-    let (cluster, member) = (machine.managers.trust().cluster(), machine.managers.me());
+    let cluster = machine.managers.trust().cluster();
+    let member = machine.managers.me();
     let trust = Trust::new(cluster, key, member);
     let connect = |purpose| stream::connect(&trust, member, &machine.address, purpose);
     if connect(Purpose::Keys).await.is_ok() {
@@ -86,7 +87,8 @@ async fn accepts(machine: &Machine, key: Key) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_keys_and_tokens_open_no_manager() {
     let all = three().await;
-    let (first_key, invitation) = (*keyring(&all[0]).current(), all[0].invitation());
+    let first_key = *keyring(&all[0]).current();
+    let invitation = all[0].invitation();
     let second_key = rotate(&all.each_ref()).await;
     let third_key = rotate(&all.each_ref()).await;
     for machine in &all {
@@ -95,7 +97,8 @@ async fn old_keys_and_tokens_open_no_manager() {
         let stored = std::fs::read(machine.directory.path().join("seal-key")).expect("reads");
         assert_eq!(Keyring::decode(&stored), Some(keyring(&all[0])));
     }
-    let (empty, (_listener, own)) = (directory(), listen().await);
+    let empty = directory();
+    let (_listener, own) = listen().await;
     let locked = DataDir::lock(empty.path()).expect("locked");
     let refused = prepare(&locked, &invitation, &own)
         .await
@@ -158,7 +161,8 @@ async fn a_backup_that_spans_a_rotation_can_be_restored() {
     // The first chunk has the keys, and the second the state.
     for chunks_before in [1, 2] {
         let mut source = first.managers.backup().await.expect("begun");
-        let (mut bytes, mut chunks) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut chunks = 0;
         while let Some(more) = source.next().await.expect("read") {
             bytes.extend_from_slice(&more);
             chunks += 1;
@@ -167,7 +171,8 @@ async fn a_backup_that_spans_a_rotation_can_be_restored() {
             }
         }
         let target = directory();
-        let (file, data) = (target.path().join("backup"), target.path().join("data"));
+        let file = target.path().join("backup");
+        let data = target.path().join("data");
         std::fs::write(&file, bytes).expect("written");
         restore(&file, &data).expect("restored");
         let restored = Data::open(&data).expect("opened");
@@ -183,7 +188,8 @@ async fn the_old_token_reveals_no_pending_key() {
     let _pending = distribute(&[&first, &second, &third])
         .await
         .expect("distributed");
-    let (empty, (_listener, own)) = (directory(), listen().await);
+    let empty = directory();
+    let (_listener, own) = listen().await;
     let locked = DataDir::lock(empty.path()).expect("locked");
     prepare(&locked, &second.invitation(), &own)
         .await

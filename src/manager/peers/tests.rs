@@ -193,7 +193,8 @@ async fn a_leader_outlasts_a_busy_runtime_but_not_one_that_hangs() {
     let request = RequestId::from_bytes(clock::random_bytes());
     let command = Command::RotateJoinToken { generation: 2 };
     let envelope = Envelope::new(request, Caller::local(), clock::now(), command).encode();
-    let (deadline, mut proposals) = (clock::deadline(TIMEOUT), Vec::new());
+    let deadline = clock::deadline(TIMEOUT);
+    let mut proposals = Vec::new();
     while !all_know(2) {
         assert!(clock::instant() < deadline, "nothing was committed");
         for store in stores {
@@ -224,7 +225,8 @@ async fn a_leader_outlasts_a_busy_runtime_but_not_one_that_hangs() {
 async fn interrupted_join_resumes_with_the_same_id() {
     let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
-    let (directory, invitation) = (directory(), first.invitation());
+    let directory = directory();
+    let invitation = first.invitation();
     let locked = DataDir::lock(directory.path()).expect("locked");
     let prepared = prepare(&locked, &invitation, &first.address).await;
     prepared.expect("prepared");
@@ -274,7 +276,8 @@ async fn rejected_joins_report_the_reason() {
     let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
     let (_listener, own) = listen().await;
-    let (empty, good) = (directory(), first.invitation());
+    let empty = directory();
+    let good = first.invitation();
     let check = async |invitation: &JoinOptions, own: &str, expected: &str| {
         let actual = join_error(empty.path(), invitation, own).await;
         assert!(actual.contains(expected), "{actual}");

@@ -48,10 +48,8 @@ mod tests {
 
     #[test]
     fn a_reading_outlasts_jumps_and_other_leaders() {
-        let (at, seconds) = (
-            |it| Timestamp::from_second(it).unwrap(),
-            Duration::from_secs,
-        );
+        let at = |it| Timestamp::from_second(it).unwrap();
+        let seconds = Duration::from_secs;
         let mut clock = LeaderClock::default();
         assert_eq!(
             clock.ahead(at(9000), seconds(5), SignedDuration::ZERO),

@@ -71,10 +71,8 @@ impl Periodic for Rollbacks<'_> {
                 && manager.leader() == Leader::Me
                 && !self.running.contains(&rollout.id)
             {
-                let (mark, rollback) = (
-                    self.running.mark(rollout.id),
-                    Rollback::new(self.proxy, project, rollout),
-                );
+                let mark = self.running.mark(rollout.id);
+                let rollback = Rollback::new(self.proxy, project, rollout);
                 self.tasks
                     .spawn_until_stopped(tracing::info_span!("rollback"), async move {
                         Box::pin(rollback.run_while_leading()).await;
@@ -157,7 +155,8 @@ impl Rollback {
     }
 
     async fn restore(&self) -> Result<(), ApiError> {
-        let (manager, project) = (&self.api.proxy.manager, &self.project);
+        let manager = &self.api.proxy.manager;
+        let project = &self.project;
         self.api.proxy.fleet.until_listed().await;
         // A deploy that the last leader has begun ends by itself.
         self.wait("an earlier deploy has not ended", || {
@@ -243,7 +242,8 @@ impl Rollback {
         }
         let started = [unstarted, plan.unproven.clone()].concat();
         let manager = &self.api.proxy.manager;
-        let (began, known) = (clock::instant(), OnceLock::new());
+        let began = clock::instant();
+        let known = OnceLock::new();
         self.wait(&format!("{} is not healthy", plan.change.object), || {
             let outcome = manager.view(|view| {
                 compose::start_outcome(view, plan, &started, clock::instant() - began)
@@ -264,7 +264,8 @@ impl Rollback {
         replaced: Option<ContainerId>,
         specs: &SavedSpecs,
     ) -> Result<ContainerId, ApiError> {
-        let (proxy, caller) = (&self.api.proxy, &self.api.peer.caller);
+        let proxy = &self.api.proxy;
+        let caller = &self.api.peer.caller;
         let spec = CreateSpec::decode(replica.create_spec.as_bytes())
             .map_err(|error| ApiError::internal(error.to_string()))?;
         let (name, mounts) = match replaced {

@@ -159,7 +159,8 @@ impl Cluster {
             Command::MarkNodeReady { node } => nodes::mark_ready(self, node),
             Command::MarkNodeDown { node, reason } => nodes::mark_down(self, node, reason),
             Command::Reserve(reservation) => {
-                let (request, create_spec_id) = (reservation.request, reservation.create_spec_id);
+                let request = reservation.request;
+                let create_spec_id = reservation.create_spec_id;
                 let outcome = tasks::reserve_for_owner(self, reservation);
                 placements::release_if_unused(self, request, create_spec_id);
                 outcome
@@ -208,7 +209,8 @@ impl Cluster {
                 moves::invalidate_create_spec(self, request, leaves)
             }
             Command::SetCreateSpec(new) => {
-                let (request, create_spec_id) = (new.request, Some(new.create_spec_id));
+                let request = new.request;
+                let create_spec_id = Some(new.create_spec_id);
                 let outcome = moves::set_create_spec(self, &new);
                 placements::release_if_unused(self, request, create_spec_id);
                 outcome

@@ -175,7 +175,8 @@ fn restore_volume(cluster: &mut Cluster, volume: &Volume, to: NodeId, is_created
 
 /// Returns an error if a name, port, network or volume of the original is no longer available on its node.
 fn check_restorable(cluster: &Cluster, original: &Placement) -> Result<(), Refusal> {
-    let (request, node) = (original.request, original.node);
+    let request = original.request;
+    let node = original.node;
     placements::check_name_free(cluster, &original.name)?;
     placements::check_chosen_unique(cluster, request, &original.ports)?;
     let ports = original.ports.iter();
@@ -195,7 +196,8 @@ fn check_restorable(cluster: &Cluster, original: &Placement) -> Result<(), Refus
 }
 
 fn restore_original(cluster: &mut Cluster, original: &Placement, replacement: &Placement) {
-    let (request, node) = (original.request, original.node);
+    let request = original.request;
+    let node = original.node;
     cluster.tombstones.remove(request);
     cluster
         .deferred

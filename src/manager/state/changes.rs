@@ -31,10 +31,8 @@ pub fn updated_nodes(cluster: &Cluster, before: &Cluster) -> Vec<NodeId> {
 
 /// Returns true if a protected volume or the backup repository differs from `before`.
 pub fn protection_differs(cluster: &Cluster, before: &Cluster) -> bool {
-    let (now, then) = (
-        &cluster.index.protected_volumes,
-        &before.index.protected_volumes,
-    );
+    let now = &cluster.index.protected_volumes;
+    let then = &before.index.protected_volumes;
     let is_protected = |name| now.contains(&name) || then.contains(&name);
     let volumes = || before.volumes.diff(&cluster.volumes).map(|item| key(&item));
     cluster.repository != before.repository

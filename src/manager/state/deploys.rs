@@ -359,7 +359,8 @@ fn roll_back(
 /// Reserves another name, unless a user has taken it. Reconciliation renames the container on its engine.
 fn rename(cluster: &Cluster, placement: &mut Placement, name: String) {
     if cluster.placement_named(&name).is_none() {
-        (placement.name, placement.renaming) = (name, None);
+        placement.name = name;
+        placement.renaming = None;
     }
 }
 

@@ -91,7 +91,8 @@ pub(super) fn add_file(
                 .filter_map(|id| cluster.file(*id))
                 .any(|file| file.team != team)
         {
-            let (kind, name) = (new.kind, new.name);
+            let kind = new.kind;
+            let name = new.name;
             return Err(Refusal::FileNameTaken { kind, name });
         }
         add_new_file(cluster, new, team)
@@ -104,7 +105,8 @@ pub(super) fn with_new_data(
     new: NewFile,
     change: impl FnOnce(&mut Cluster, NewFile) -> Result<Change, Refusal>,
 ) -> Result<Change, Refusal> {
-    let (id, data) = (new.id, new.data);
+    let id = new.id;
+    let data = new.data;
     let outcome = change(cluster, new);
     if cluster.files.get(&id).is_none_or(|kept| kept.data != data) {
         cluster.released.push(data);
@@ -126,7 +128,8 @@ pub(super) fn add_new_file(
         return Ok(Change::File(id));
     }
     if cluster.file_named(new.kind, &new.name).is_some() {
-        let (kind, name) = (new.kind, new.name);
+        let kind = new.kind;
+        let name = new.name;
         return Err(Refusal::FileNameTaken { kind, name });
     }
     let version = services::next_change(cluster);

@@ -119,7 +119,8 @@ pub(super) fn set_create_spec(
             routed_containers::adopt(cluster, &mut placement, adopted);
         }
         for claim in &new.adopted_ports {
-            let (owner, port) = (placement.team.as_ref(), claim.port);
+            let owner = placement.team.as_ref();
+            let port = claim.port;
             let is_backend = placement
                 .backend_ports()
                 .any(|backend| backend.port.number == port.number);
@@ -258,7 +259,8 @@ fn leave_node(
     because: MoveReason,
     placement: &Arc<Placement>,
 ) -> Result<(), Refusal> {
-    let (node, request) = (placement.node, placement.request);
+    let node = placement.node;
+    let request = placement.request;
     if because == MoveReason::Lost && !nodes::expect_node(cluster, node)?.is_down() {
         return Err(Refusal::NodeIsBack {
             name: placement.name.clone(),
@@ -286,7 +288,8 @@ fn reserve_replacement(
     reservation: Reservation,
     original: Option<Box<Original>>,
 ) -> Result<(), Refusal> {
-    let (request, node) = (reservation.request, reservation.node);
+    let request = reservation.request;
+    let node = reservation.node;
     let is_needed = reservation.if_lost.was_started && replaced.holds_resources;
     let runs = replaced.should_be_running() || is_needed;
     placements::check_no_tombstone(cluster, request)?;

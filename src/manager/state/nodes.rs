@@ -125,7 +125,8 @@ pub(super) fn set_node_endpoint(
     };
     cluster.retired.insert(node.endpoint.clone(), former);
     cluster.retired.remove(&endpoint);
-    (node.endpoint, node.address) = (endpoint, address);
+    node.endpoint = endpoint;
+    node.address = address;
     cluster.put_node(node);
     Ok(Change::Node(id))
 }
@@ -151,7 +152,8 @@ pub(super) fn maintain(
     until: Option<Timestamp>,
 ) -> Result<Change, Refusal> {
     let mut node = expect_node(cluster, id)?.clone();
-    (node.maintained_until, node.has_returned) = (until, false);
+    node.maintained_until = until;
+    node.has_returned = false;
     cluster.put_node(node);
     Ok(Change::Node(id))
 }

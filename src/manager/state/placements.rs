@@ -196,7 +196,8 @@ pub(super) fn remove(cluster: &mut Cluster, request: RequestId) -> Result<Change
     let Some(placement) = cluster.placements.get(&request) else {
         return Ok(removed(cluster, request));
     };
-    let (node, placement) = (placement.node, placement.clone());
+    let node = placement.node;
+    let placement = placement.clone();
     volumes::keep_volumes_of_replacement(cluster, &placement);
     let is_down = cluster.nodes.get(&node).is_some_and(|node| node.is_down());
     if is_down {
@@ -387,7 +388,8 @@ pub(super) fn hold(
         team,
         ..
     } = reservation;
-    let (mut networks, mut volumes) = (reservation.networks, reservation.volumes);
+    let mut networks = reservation.networks;
+    let mut volumes = reservation.volumes;
     networks.sort_unstable();
     networks.dedup();
     volumes.sort_unstable();

@@ -91,7 +91,8 @@ impl PortTable {
         protocol: Protocol,
         number: u16,
     ) -> impl Iterator<Item = (NodeId, RequestId)> {
-        let (node, request) = (NodeId::from_bytes([0; 16]), RequestId::from_bytes([0; 16]));
+        let node = NodeId::from_bytes([0; 16]);
+        let request = RequestId::from_bytes([0; 16]);
         self.published
             .range((protocol, number, node, request)..)
             .take_while(move |key| (key.0, key.1) == (protocol, number))

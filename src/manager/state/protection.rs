@@ -127,7 +127,8 @@ pub fn volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
 /// that is down does not count.
 pub fn primaries_for(cluster: &Cluster, node: NodeId) -> BTreeMap<NodeId, String> {
     let entry = |volume: &Arc<Volume>| {
-        let (primary, standby) = (volume.primary()?, volume.protection.standby?.node);
+        let primary = volume.primary()?;
+        let standby = volume.protection.standby?.node;
         ([primary, standby].contains(&node) && !cluster.is_down(standby))
             .then(|| (primary, volume.spec.name.clone()))
     };
@@ -161,7 +162,8 @@ pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) ->
     if let Some(volume) = cluster.volume(&name) {
         let mut volume = Volume::clone(volume);
         let pairing = |it: &Volume| it.protection.standby.map(|it| it.pairing);
-        let (primary, before) = (volume.primary(), pairing(&volume));
+        let primary = volume.primary();
+        let before = pairing(&volume);
         apply(cluster, primary, &mut volume.protection, step);
         if volume_holds::was_recovered(cluster) && pairing(&volume) != before {
             cluster.pairings_since_recovery.extend(pairing(&volume));
@@ -173,7 +175,8 @@ pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) ->
 
 fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step: ProtectionStep) {
     let next = next_number(cluster, own);
-    let (standby, pairing) = (own.standby, own.standby.map(|it| it.pairing));
+    let standby = own.standby;
+    let pairing = own.standby.map(|it| it.pairing);
     let is_sealed = standby.is_some_and(|it| it.seal.is_some());
     let mut edit = |is_current: bool, change: &dyn Fn(&mut Standby)| {
         own.standby
@@ -251,7 +254,8 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
         ProtectionStep::BackedUp(at) => {
             // The clock may have been set back while the backup ran.
             own.backed_up = own.backed_up.max(Some(at.min(cluster.now)));
-            (own.has_moved, own.was_lost) = (false, false);
+            own.has_moved = false;
+            own.was_lost = false;
         }
         ProtectionStep::Verified => own.verified = Some(cluster.now),
         ProtectionStep::Found(findings) => own.findings = findings,
@@ -270,12 +274,15 @@ pub(super) fn next_number(cluster: &Cluster, own: &Protection) -> u64 {
 }
 
 pub(super) fn step_repository(cluster: &mut Cluster, step: RepositoryStep) -> Change {
-    let (now, current) = (Some(cluster.now), cluster.repository.as_mut());
+    let now = Some(cluster.now);
+    let current = cluster.repository.as_mut();
     match step {
         RepositoryStep::Set(new) => {
             if current.map(|it| &it.location) != new.as_ref().map(|it| &it.location) {
                 edit_all(cluster, |it| {
-                    (it.backed_up, it.verified, it.findings) = (None, None, Findings::default());
+                    it.backed_up = None;
+                    it.verified = None;
+                    it.findings = Findings::default();
                 });
             }
             cluster.repository = new.map(Arc::new);
@@ -297,7 +304,8 @@ pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Vol
         node,
         is_created: true,
     };
-    (moved.protection.standby, moved.protection.installing) = (None, copy);
+    moved.protection.standby = None;
+    moved.protection.installing = copy;
     moved.protection.identity = None;
     moved.protection.backup_directory.identity = None;
     moved.protection.arrival = volume.is_protected().then_some(Arrival::Unreported);

@@ -48,7 +48,8 @@ pub(super) fn keep_replaced(cluster: &mut Cluster, placement: &Placement) {
         && !cluster.policy().keep_replaced.is_zero()
         && placement.if_lost.exclusive.is_none();
     if let Some(container) = placement.container.filter(|_| is_wanted) {
-        let (node, request) = (placement.node, placement.request);
+        let node = placement.node;
+        let request = placement.request;
         let record = Replaced {
             node,
             request,

@@ -107,7 +107,8 @@ pub(super) fn retire_file(cluster: &mut Cluster, file: &ServiceFile) {
 
 /// Changes all specs of a service, and keeps its tasks.
 fn swap_in_place(cluster: &mut Cluster, id: ServiceId, swap: &Swap) {
-    let (version, now) = (services::next_change(cluster), cluster.now);
+    let version = services::next_change(cluster);
+    let now = cluster.now;
     services::edit_service(cluster, id, |service| {
         service.version = version;
         service.updated_at = now;

@@ -437,7 +437,8 @@ pub(super) fn scale_service(
     if expect_service(cluster, id)?.version != version {
         return Err(Refusal::OutOfSequence);
     }
-    let (version, now) = (next_change(cluster), cluster.now);
+    let version = next_change(cluster);
+    let now = cluster.now;
     edit_service(cluster, id, |service| {
         service.version = version;
         service.updated_at = now;

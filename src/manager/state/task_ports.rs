@@ -78,7 +78,8 @@ pub(super) fn check(
 /// Gives a task's numbers to its service.
 pub(super) fn record(cluster: &mut Cluster, service: ServiceId, ports: &[PortClaim]) {
     for claim in claims(ports) {
-        let (number, owner) = (claim.port.number, TaskPort::of(service, claim));
+        let number = claim.port.number;
+        let owner = TaskPort::of(service, claim);
         if cluster.task_ports.insert(number, owner) != Some(owner) {
             services::edit_service(cluster, service, |service| service.task_ports.push(number));
         }

@@ -249,7 +249,8 @@ pub(super) fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
         } => {
             if let Some(task) = known(task).filter(|task| !task.has_ended()) {
                 let mut next = next(cluster, &task, state);
-                (next.error, next.exit_code) = (error, exit_code);
+                next.error = error;
+                next.exit_code = exit_code;
                 put_task(cluster, next);
                 release_task(cluster, &task, still_runs, is_observed);
                 count_failure(cluster, id, fails_update);
@@ -274,7 +275,8 @@ pub(super) fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
 }
 
 fn begin_run(cluster: &mut Cluster, id: ServiceId, planned: Timestamp) {
-    let (version, now) = (services::next_change(cluster), cluster.now);
+    let version = services::next_change(cluster);
+    let now = cluster.now;
     services::edit_service(cluster, id, |job| {
         job.version = version;
         job.updated_at = now;
@@ -332,7 +334,8 @@ fn new_task(cluster: &mut Cluster, id: ServiceId, slot: Slot, uses_previous: boo
 }
 
 fn add_task(cluster: &mut Cluster, task: Task) {
-    let (id, number) = (task.service, task.number);
+    let id = task.service;
+    let number = task.number;
     put_task(cluster, task);
     // The client-visible service version does not change.
     services::edit_service(cluster, id, |service| service.tasks_created = number);
@@ -374,12 +377,14 @@ pub(super) fn reserve_for_owner(
         |task: &Task| task.owner() == reservation.owner || cluster.feature_level() < SAFE_MOVES;
     let waiting = known.filter(|task| task.is_waiting() && is_same(task));
     let task = waiting.ok_or(Refusal::StaleTasks { service })?;
-    let (node, ports) = (reservation.node, reservation.ports.clone());
+    let node = reservation.node;
+    let ports = reservation.ports.clone();
     task_ports::check(cluster, service, &ports)?;
     let change = placements::reserve(cluster, reservation)?;
     task_ports::record(cluster, service, &ports);
     let mut next = next(cluster, &task, TaskState::Assigned);
-    (next.node, next.request) = (Some(node), Some(request));
+    next.node = Some(node);
+    next.request = Some(request);
     set_should_run(cluster, &next, task.desired >= TaskState::Running);
     put_task(cluster, next);
     Ok(change)
@@ -504,7 +509,8 @@ fn next(cluster: &mut Cluster, task: &Task, state: TaskState) -> Task {
 
 /// Inserts or replaces a task. All such changes must go through here to keep the index consistent.
 pub(super) fn put_task(cluster: &mut Cluster, task: Task) {
-    let (key, task) = ((task.service, task.id), Arc::new(task));
+    let key = (task.service, task.id);
+    let task = Arc::new(task);
     let old = cluster.tasks.insert(key, Arc::clone(&task));
     cluster.index.put_task(&task, old.as_deref());
 }

@@ -95,9 +95,11 @@ impl Cluster {
     /// Returns an error if the team's quota has less than `more` left.
     pub fn check_quota(&self, team: Option<&TeamName>, more: Resources) -> Result<(), Refusal> {
         let Some(name) = team else { return Ok(()) };
-        let (quota, used) = (self.team(name)?.quota, self.team_usage(name));
+        let quota = self.team(name)?.quota;
+        let used = self.team_usage(name);
         for kind in [Kind::Memory, Kind::Cpu] {
-            let (need, of) = (more.of(kind), quota.of(kind));
+            let need = more.of(kind);
+            let of = quota.of(kind);
             let free = of.saturating_sub(used.of(kind));
             if of > 0 && need > free {
                 return Err(Refusal::OverQuota {

@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn chunks_are_kept_or_released_and_survive_a_snapshot() {
-        let (mut cluster, id) = (Cluster::new(), Digest::from_bytes([7; 32]));
+        let mut cluster = Cluster::new();
+        let id = Digest::from_bytes([7; 32]);
         let blob = |number| BlobId::from_bytes([number; 32]);
         let begin = || UploadStep::Begin {
             source: "/p".to_owned(),

@@ -32,7 +32,8 @@ pub(super) fn remove_members(cluster: &mut Cluster, team: &TeamName) {
         .users()
         .filter(|user| user.team.as_ref() == Some(team));
     for name in members.map(|user| user.name.clone()).collect::<Vec<_>>() {
-        let (role, team) = (None, None);
+        let role = None;
+        let team = None;
         cluster
             .users
             .insert(name.clone(), User { name, role, team });

@@ -56,7 +56,8 @@ impl Whereabouts {
 
 /// Fails if a volume is held.
 pub fn check(cluster: &Cluster, name: &str) -> Result<(), Refusal> {
-    let (record, volume) = (cluster.volume(name), || name.to_owned());
+    let record = cluster.volume(name);
+    let volume = || name.to_owned();
     match record.and_then(|it| it.protection.hold.as_ref()) {
         None => Ok(()),
         Some(Hold::Lost { node, .. }) => Err(Refusal::VolumeLost {
@@ -151,7 +152,8 @@ pub(super) fn hold_unknown(cluster: &mut Cluster, name: String) -> Change {
         && let Some(known) = &mut cluster.recovered_volumes
         && known.insert(name.clone()).is_none()
     {
-        let (spec, origin) = (VolumeSpec::plain(&name), VolumeOrigin::Requested);
+        let spec = VolumeSpec::plain(&name);
+        let origin = VolumeOrigin::Requested;
         let volume = volumes::new_volume(cluster, None, spec, origin);
         cluster.put_volume(lost(&volume, UNKNOWN_NODE.to_owned()));
     }
@@ -235,10 +237,8 @@ pub(super) fn locate(
         true => Volume::clone(&before),
         false => protection::relocated(&before, node, found.promoted),
     };
-    let (epoch, own) = (
-        protection::next_number(cluster, &before.protection),
-        &mut volume.protection,
-    );
+    let epoch = protection::next_number(cluster, &before.protection);
+    let own = &mut volume.protection;
     own.was_lost &= found.promoted.is_none();
     let recorded = own.standby.map(|it| (it.node, it.pairing));
     let copy = found.copy.filter(|it| cluster.node(it.0).is_some());

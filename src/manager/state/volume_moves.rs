@@ -107,7 +107,8 @@ pub(super) fn begin_volume_move(
             });
         }
         let bound = record.and_then(|record| record.location.bound());
-        let (node, is_created) = (new.from, true);
+        let node = new.from;
+        let is_created = true;
         if record.is_none_or(|record| record.location != VolumeLocation::On { node, is_created }) {
             return Err(Refusal::VolumeElsewhere {
                 volume: name.clone(),

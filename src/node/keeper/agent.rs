@@ -53,14 +53,10 @@ impl Agent for Keeper {
             configuration: Arc::new(Mutex::new(Arc::new(configuration.clone()))),
             context: Arc::default(),
         };
-        let (shared, slot) = (
-            Arc::clone(&keeper.configuration),
-            Arc::clone(&keeper.context),
-        );
-        let (lock, volume) = (
-            File::create(own_file("lock"))?,
-            own_volume(&configuration.cluster),
-        );
+        let shared = Arc::clone(&keeper.configuration);
+        let slot = Arc::clone(&keeper.context);
+        let lock = File::create(own_file("lock"))?;
+        let volume = own_volume(&configuration.cluster);
         thread::Builder::new().spawn(move || {
             let result = lock.lock().and_then(|()| {
                 let fence = fence::Fence::open(&Arc::clone(&shared.lock()));
@@ -100,11 +96,13 @@ impl Agent for Keeper {
 
     fn status(&self) -> Option<Status> {
         let context = self.context.get()?;
-        let (store, configuration) = (context.store.get(), context.configuration());
+        let store = context.store.get();
+        let configuration = context.configuration();
         let problem = context.problems.lock().values().next().cloned();
         // This comes first, because a recovery ends by adopting fences.
         let is_recovering = context.is_recovering.load(Ordering::SeqCst);
-        let (leases, fenced) = (context.fence.leases(), context.host.freezer.fenced());
+        let leases = context.fence.leases();
+        let fenced = context.host.freezer.fenced();
         let rounds = context.rounds.lock().clone();
         // A job updates the identities before it ends.
         let jobs = context.jobs.lock().results().clone();
@@ -220,10 +218,8 @@ fn delete_leftovers(context: &Context, store: &Store) -> Result<()> {
     for purpose in [rounds::STAGES, backup::STAGES, backup::RESTORED] {
         for name in files::names_in(&own_file(purpose))? {
             let path = format!("{purpose}/{name}");
-            let (claim, wanted) = (
-                context.stages.try_take(path.clone()),
-                context.configuration(),
-            );
+            let claim = context.stages.try_take(path.clone());
+            let wanted = context.configuration();
             let is_needed = match purpose {
                 rounds::STAGES => wanted.primaries.contains_key(&name),
                 backup::STAGES => wanted.backed_up.contains(&name),

@@ -51,7 +51,9 @@ pub(crate) fn capture<'a>(
     options: impl IntoIterator<Item = &'a Consistency>,
     held: &mut Duration,
 ) -> Result<Capture> {
-    let (host, mut budget, mut stops) = (&context.host, None::<Duration>, false);
+    let host = &context.host;
+    let mut budget = None::<Duration>;
+    let mut stops = false;
     for consistency in options {
         match consistency {
             Consistency::Pause(own) => budget = Some(budget.map_or(*own, |it| it.min(*own))),
@@ -97,7 +99,9 @@ fn pass(host: &Host, stages: &mut Stages, is_paused: bool) -> Result<Progress> {
         true => Trust::since(clock::wall()),
         false => host.trust(stages.keys())?,
     };
-    let (moment, mut changes, mut flushing) = (clock::monotonic(), 0, Duration::ZERO);
+    let moment = clock::monotonic();
+    let mut changes = 0;
+    let mut flushing = Duration::ZERO;
     for (volume, stage) in stages {
         let findings = stage.update(is_paused, &trust)?;
         check_complete(volume, stage)?;
@@ -190,7 +194,8 @@ fn with_stop(context: &Context, stages: &mut Stages, held: &mut Duration) -> Res
     }
     // The stop of another group must not begin before these containers run again.
     let _turn = context.stages.take([STOPS.to_owned()]);
-    let (writers, started) = (host.writers(stages.keys())?, clock::monotonic());
+    let writers = host.writers(stages.keys())?;
+    let started = clock::monotonic();
     let capture = host.stops.during(&writers, || {
         let restarted = host.writers(stages.keys())?;
         frozen_pass(host, stages, &restarted, STOP_BUDGET)
@@ -212,7 +217,8 @@ fn frozen_pass(
 ) -> Result<Capture> {
     let reason = &Reason::copy(budget);
     let (finished, waiting) = sync_channel::<()>(0);
-    let (started, since) = (clock::monotonic(), clock::wall());
+    let started = clock::monotonic();
+    let since = clock::wall();
     let (result, is_late) = thread::scope(|scope| {
         let timer = thread::Builder::new().spawn_scoped(scope, move || {
             let is_late = waiting.recv_timeout(budget) == Err(RecvTimeoutError::Timeout);
@@ -235,7 +241,8 @@ fn frozen_pass(
     });
     // The timer may have fired before the freeze began.
     host.freezer.thaw(reason);
-    let (pause, (progress, stayed_frozen)) = (clock::since(started), result?);
+    let pause = clock::since(started);
+    let (progress, stayed_frozen) = result?;
     // After a hang, the timer may not have noticed the time.
     if (is_late || pause > budget.saturating_add(TIMER_TOLERANCE)) && !writers.is_empty() {
         return Err(Error::OverBudget {

@@ -94,7 +94,8 @@ impl Context {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
-        let (directory, ids) = (self.host.beside_volumes("")?, self.host.ids()?);
+        let directory = self.host.beside_volumes("")?;
+        let ids = self.host.ids()?;
         let opened = Store::open(directory, ids)?;
         Ok(self.store.get_or_init(|| opened))
     }
@@ -124,7 +125,8 @@ pub(crate) struct Claim<'a>(&'a Claims, BTreeSet<String>);
 impl Claims {
     /// Waits until all names are free, and takes them at once.
     pub(crate) fn take(&self, names: impl IntoIterator<Item = String>) -> Claim<'_> {
-        let (names, mut taken) = (BTreeSet::from_iter(names), self.taken.lock());
+        let names = BTreeSet::from_iter(names);
+        let mut taken = self.taken.lock();
         self.released
             .wait_while(&mut taken, |it| !it.is_disjoint(&names));
         taken.extend(names.iter().cloned());

@@ -19,7 +19,8 @@ use crate::replica::store::{INODE, TREE};
 const INSTALLED: &str = "installed";
 
 pub(crate) fn install(context: &Context, installation: &Installation) -> Result<()> {
-    let (host, volume) = (&context.host, &installation.volume);
+    let host = &context.host;
+    let volume = &installation.volume;
     match &installation.content {
         Content::Copy(pairing) => {
             let record = own_file(INSTALLED).join(volume);
@@ -58,7 +59,8 @@ fn install_from(host: &Host, installation: &Installation, directory: &Path) -> R
         labels,
         content,
     } = installation;
-    let (tree, record) = (directory.join(TREE), directory.join(INODE));
+    let tree = directory.join(TREE);
+    let record = directory.join(INODE);
     let inode_of = |path: &Path| files::unless_missing(fs::metadata(path).map(|it| it.ino()));
     let inode = match files::load(&record)? {
         Some(inode) => inode,

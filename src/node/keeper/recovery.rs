@@ -44,7 +44,8 @@ fn end_pauses_unless_expired(context: &Context) {
 
 /// Returns the volumes whose writers may have been frozen.
 fn volumes(context: &Context) -> BTreeSet<String> {
-    let (configuration, leases) = (context.configuration(), context.fence.leases());
+    let configuration = context.configuration();
+    let leases = context.fence.leases();
     let sources = configuration.jobs.values().filter_map(|job| match job {
         Job::Backup(_, sources) => Some(sources.keys()),
         _ => None,
@@ -58,7 +59,8 @@ fn volumes(context: &Context) -> BTreeSet<String> {
 }
 
 fn adopt(context: &Context, volumes: &BTreeSet<String>) -> Result<()> {
-    let (host, mut writers) = (&context.host, Writers::new());
+    let host = &context.host;
+    let mut writers = Writers::new();
     for volume in volumes {
         match host.writers_of(volume, &[]) {
             // No keeper has frozen these. The volume's copies report the error.

@@ -71,7 +71,8 @@ impl Stage {
 
     /// Makes one pass over the volume. A failure deletes the stage, which frees its space.
     pub(crate) fn update(&mut self, is_paused: bool, trust: &Trust) -> io::Result<Findings> {
-        let (period, now) = (self.recheck_period.take(), clock::wall().as_secs());
+        let period = self.recheck_period.take();
+        let now = clock::wall().as_secs();
         let recheck = period.map(|period| {
             let previous = fs::read_to_string(self.file(RECHECKED))
                 .ok()
@@ -165,7 +166,8 @@ impl Stage {
     }
 
     fn hash_clones(&mut self) -> io::Result<()> {
-        let (known, tree) = (self.unreadable.len(), self.tree());
+        let known = self.unreadable.len();
+        let tree = self.tree();
         fs::remove_file(self.file(MARKER))?;
         self.findings.digest =
             scan::hash_clones(self.manifests()?, Tree::open(&tree)?, &mut self.unreadable)?;

@@ -160,7 +160,8 @@ impl Agent for Switch {
         let mut has_changed = self.prober.note_conditions(now);
         let silent = self.prober.silent_blocks();
         if silent != self.silent {
-            (self.silent, self.next_reconcile) = (silent, Duration::ZERO);
+            self.silent = silent;
+            self.next_reconcile = Duration::ZERO;
         }
         if now >= self.next_reconcile {
             has_changed |= self.reconcile();
@@ -197,7 +198,8 @@ impl Switch {
 
     /// Reconciles the data plane. Returns true if that has changed the status.
     fn reconcile(&mut self) -> bool {
-        let (now, before) = (self.now(), (self.is_connected, self.problem.clone()));
+        let now = self.now();
+        let before = (self.is_connected, self.problem.clone());
         let applied = self.data_plane.apply(&self.configuration);
         let current = self.corrected.as_ref().unwrap_or(&self.configuration);
         let services = self.data_plane.apply_services(current, &self.silent);
@@ -206,7 +208,8 @@ impl Switch {
         self.is_connected = connected.is_ok();
         match connected.and(services) {
             Ok(()) => {
-                (self.failing_since, self.problem) = (None, None);
+                self.failing_since = None;
+                self.problem = None;
                 self.next_reconcile = now + RECONCILE_INTERVAL;
             }
             Err(error) => self.record_failure(error, is_applied && !self.is_connected, now),

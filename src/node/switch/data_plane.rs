@@ -116,7 +116,8 @@ impl DataPlane {
     /// Removes the device. The kernel would only do so some time after the container exits, and the VNI stays in use
     /// until then.
     pub fn remove(&mut self) {
-        (self.tunnel, self.tun) = (None, None);
+        self.tunnel = None;
+        self.tun = None;
         // Best effort.
         drop(link::remove(&mut self.socket, DEVICE));
     }
@@ -210,8 +211,10 @@ impl Tunnel {
         if has_moved || !down.is_empty() {
             fdb::flush_learned(socket, self.index, |host| has_moved || down.contains(&host))?;
         }
-        (self.hosts, self.routes) = (hosts, routes);
-        (self.switches, self.endpoints) = (switches, endpoints);
+        self.hosts = hosts;
+        self.routes = routes;
+        self.switches = switches;
+        self.endpoints = endpoints;
         Ok(())
     }
 }

@@ -110,7 +110,8 @@ mod tests {
 
     /// Describes the decision for the client 10.99.1.`client`.
     fn outcome(names: &Names, client: u8, name: &str, kind: TYPE, rotation: &mut usize) -> String {
-        let (packet, client) = (query(name, kind, None), Ipv4Addr::new(10, 99, 1, client));
+        let packet = query(name, kind, None);
+        let client = Ipv4Addr::new(10, 99, 1, client);
         let bytes = match decide(names, &packet, client, Transport::Udp, rotation) {
             Decision::Reply(bytes) => bytes,
             Decision::Forward(servers) => {
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn only_address_queries_rotate_the_answers() {
-        let (names, mut rotation) = (with_clients(), 0);
+        let names = with_clients();
+        let mut rotation = 0;
         for expected in ["10.99.1.2 10.99.2.2", "10.99.2.2 10.99.1.2"] {
             assert_eq!(outcome(&names, 10, "web", TYPE::A, &mut rotation), expected);
             outcome(&names, 10, "web", TYPE::AAAA, &mut rotation);

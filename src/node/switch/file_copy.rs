@@ -21,7 +21,8 @@ pub fn run() -> io::Result<()> {
 }
 
 fn copy<'a>(wanted: &'a [Entry], base: &Path, volume: &Path) -> io::Result<Vec<&'a str>> {
-    let (mut missing, mut buffer) = (Vec::new(), vec![0; BUFFER_BYTES]);
+    let mut missing = Vec::new();
+    let mut buffer = vec![0; BUFFER_BYTES];
     for entry in wanted {
         match entry.content {
             Content::Directory => fs::create_dir(path_in(volume, entry))?,

@@ -58,7 +58,8 @@ fn walk(
     mut files_left: u64,
     mut bytes_left: u64,
 ) -> io::Result<Option<Vec<(PathBuf, Metadata)>>> {
-    let (mut found, mut pending) = (Vec::new(), vec![root.to_owned()]);
+    let mut found = Vec::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         let metadata = fs::symlink_metadata(&path)?;
         let bytes = if metadata.is_file() {
@@ -83,7 +84,8 @@ fn walk(
                 && files_left > 0
                 && bytes <= bytes_left =>
             {
-                (files_left, bytes_left) = (files_left - 1, bytes_left - bytes);
+                files_left -= 1;
+                bytes_left -= bytes;
             }
             _ => return Ok(None),
         }
@@ -101,8 +103,9 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 /// Hashes a file that is expected to have this size.
 pub(crate) fn hash(file: &File, size: u64, buffer: &mut [u8]) -> io::Result<Content> {
     // One more byte shows that the file has grown.
-    let (mut file, mut context, mut read) =
-        (file.take(size.saturating_add(1)), Context::new(&SHA256), 0);
+    let mut file = file.take(size.saturating_add(1));
+    let mut context = Context::new(&SHA256);
+    let mut read = 0;
     while let length @ 1.. = file.read(buffer)? {
         context.update(&buffer[..length]);
         read += length as u64;

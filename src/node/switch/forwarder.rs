@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn silent_and_refusing_servers_are_skipped() {
-        let (client, mut forwarder) = (socket(), Forwarder::new(socket()));
+        let client = socket();
+        let mut forwarder = Forwarder::new(socket());
         let servers = [socket(), socket(), socket()];
         for (last, expected) in [
             (RCODE::NameError, RCODE::NameError),
@@ -277,7 +278,8 @@ mod tests {
 
     #[test]
     fn a_late_response_serves_retries_for_a_short_time() {
-        let (client, mut forwarder) = (socket(), Forwarder::new(socket()));
+        let client = socket();
+        let mut forwarder = Forwarder::new(socket());
         let server = [socket()];
         forwarder.forward(request(&client, 1), addresses(&server), Duration::ZERO);
         forwarder.forward(request(&client, 2), addresses(&server), LATE);
@@ -297,7 +299,8 @@ mod tests {
 
     #[test]
     fn pending_queries_are_bounded() {
-        let (client, mut forwarder) = (socket(), Forwarder::new(socket()));
+        let client = socket();
+        let mut forwarder = Forwarder::new(socket());
         let server = [socket()];
         for _ in 0..MAX_PENDING + 10 {
             forwarder.forward(request(&client, 1), addresses(&server), Duration::ZERO);

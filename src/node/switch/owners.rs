@@ -69,10 +69,8 @@ fn identity(member: &Member) -> &str {
 
 fn entry(member: &Member) -> Entry {
     let step = |hash: u16, byte| hash.wrapping_mul(251).wrapping_add(u16::from(byte));
-    let ([.., third, fourth], [high, low]) = (
-        member.address.octets(),
-        identity(member).bytes().fold(0, step).to_be_bytes(),
-    );
+    let [.., third, fourth] = member.address.octets();
+    let [high, low] = identity(member).bytes().fold(0, step).to_be_bytes();
     [third, fourth, high, low]
 }
 
@@ -105,10 +103,8 @@ mod tests {
             (5, &["admin.1"], (2, 1)),
             (6, &[], (2, 1)),
         ] {
-            let (mut own, peer) = (
-                configuration(1, 5, &["shop.1", "db"]),
-                configuration(2, revision, names),
-            );
+            let mut own = configuration(1, 5, &["shop.1", "db"]);
+            let peer = configuration(2, revision, names);
             let gone = outdated(&own, peer.block, &encode(&peer));
             remove(&mut own, &gone);
             let left = (own.members.len(), own.virtual_addresses[0].members.len());

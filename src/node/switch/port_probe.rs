@@ -40,7 +40,8 @@ pub fn run(argument: &str) -> io::Result<()> {
                 probe.observed().udp_in_use.insert(port);
             }
             bound => {
-                let (socket, probe) = (bound?, Arc::clone(&probe));
+                let socket = bound?;
+                let probe = Arc::clone(&probe);
                 socket.set_read_timeout(Some(RELEASE_DELAY))?;
                 receivers.push(thread::spawn(move || probe.receive(&socket, port)));
             }

@@ -166,8 +166,10 @@ mod tests {
     #[test]
     fn a_first_query_waits_for_the_configuration_or_the_deadline() {
         let loopback = (Ipv4Addr::LOCALHOST, 0);
-        let (socket, client) = (UdpSocket::bind(loopback), UdpSocket::bind(loopback));
-        let (socket, client) = (socket.unwrap(), client.unwrap());
+        let socket = UdpSocket::bind(loopback);
+        let client = UdpSocket::bind(loopback);
+        let socket = socket.unwrap();
+        let client = client.unwrap();
         client.connect(socket.local_addr().unwrap()).unwrap();
         client.set_read_timeout(Some(HOLD_TIMEOUT)).unwrap();
         let mut resolver =

@@ -53,7 +53,8 @@ impl Server {
                 continue;
             }
             self.accepted = self.accepted.wrapping_add(1);
-            let (permit, rotation) = (Arc::clone(&self.connections), self.accepted);
+            let permit = Arc::clone(&self.connections);
+            let rotation = self.accepted;
             let shared = Arc::clone(&self.shared);
             let work = move || {
                 // After an error, the client sees the connection end.

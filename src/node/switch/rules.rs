@@ -366,10 +366,8 @@ mod tests {
     #[test]
     fn frames_cannot_loop() {
         let configuration = configuration();
-        let (veth, peers) = (
-            from_veth(&configuration, OWN),
-            from_peers(&configuration, OWN),
-        );
+        let veth = from_veth(&configuration, OWN);
+        let peers = from_peers(&configuration, OWN);
         let is_forwarded = |verdict: Option<Action>| !matches!(verdict, None | Some(Action::Local));
         for source in (0..4).flat_map(|node| (0..=255).map(move |host| (node, host))) {
             let source = format!("10.99.{}.{}", source.0, source.1);

@@ -78,7 +78,8 @@ impl Agent for Tunnel {
             return;
         }
         self.rotate(configuration);
-        let (configuration, keys) = (configuration.clone(), self.keys.clone());
+        let configuration = configuration.clone();
+        let keys = self.keys.clone();
         if let Some(worker) = &self.worker
             && let Err(error) = worker.call(move |worker| worker.configure(&configuration, &keys))
         {

@@ -67,7 +67,8 @@ impl Attachment {
     }
 
     pub(crate) fn send(&self, message: &impl Serialize, file: BorrowedFd<'_>) -> io::Result<()> {
-        let (text, files) = (serde_json::to_vec(message)?, [file]);
+        let text = serde_json::to_vec(message)?;
+        let files = [file];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&files));

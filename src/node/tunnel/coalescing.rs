@@ -60,9 +60,12 @@ impl Coalescer {
     /// Returns the packet's payload if it can be appended.
     fn continuation<'a>(&self, header: Header, packet: &'a [u8]) -> Option<&'a [u8]> {
         let (_, length) = self.first.filter(|(first, _)| *first == header)?;
-        let (at, payload) = (header.transport, header.tcp_payload?);
+        let at = header.transport;
+        let payload = header.tcp_payload?;
         let merged = &self.frame[Offload::LENGTH..];
-        let (size, held, added) = (length - payload, merged.len() - payload, &packet[payload..]);
+        let size = length - payload;
+        let held = merged.len() - payload;
+        let added = &packet[payload..];
         let constant = [
             0..ip::LENGTH,
             ip::FRAGMENT..ip::CHECKSUM,
@@ -92,7 +95,8 @@ mod tests {
 
     /// Returns the payload sizes of the frames that result from segments with these sequence numbers, sizes and flags.
     fn merge(segments: &[(u16, usize, u8)]) -> Vec<usize> {
-        let (mut coalescer, mut sizes) = (Coalescer::default(), Vec::new());
+        let mut coalescer = Coalescer::default();
+        let mut sizes = Vec::new();
         let mut write = |frame: &[u8]| {
             let packet = &frame[Offload::LENGTH..];
             sizes.push(packet.len() - Header::parse(packet).unwrap().tcp_payload.unwrap());

@@ -44,7 +44,8 @@ fn from_the_network(datagram: &[u8]) {
 fn from_a_peer(plaintext: &[u8]) {
     let mut testbed = Testbed::new(2);
     testbed.advance(2 * TICK);
-    let (now, peer) = (testbed.now, testbed.host(1));
+    let now = testbed.now;
+    let peer = testbed.host(1);
     peer.router
         .send_packet(NodeId::of("0"), plaintext.into(), now, &mut peer.output);
     testbed.advance(3 * TICK);
@@ -61,7 +62,9 @@ fn from_a_container(bytes: &[u8]) {
     };
     let payload =
         |packet: &[u8], header: Header| packet[header.tcp_payload.unwrap_or(0)..].to_vec();
-    let (mut coalescer, mut sent, mut received) = (Coalescer::default(), Vec::new(), Vec::new());
+    let mut coalescer = Coalescer::default();
+    let mut sent = Vec::new();
+    let mut received = Vec::new();
     let mut write = |frame: &[u8]| {
         let packet = &frame[Offload::LENGTH..];
         received.extend(payload(

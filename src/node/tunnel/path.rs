@@ -153,7 +153,8 @@ impl Path {
                     .extend((is_searching || needs_session).then_some(*route));
             }
         }
-        (self.last_ping, self.has_traffic) = (Some(now), false);
+        self.last_ping = Some(now);
+        self.has_traffic = false;
         self.unanswered_since.get_or_insert(now);
         plan
     }
@@ -227,7 +228,9 @@ impl Path {
         if self.route != route {
             self.mtu.restart();
         }
-        (self.route, self.was_confirmed, self.unanswered_since) = (route, true, None);
+        self.route = route;
+        self.was_confirmed = true;
+        self.unanswered_since = None;
     }
 
     fn interval(&self, needs_session: bool, now: Duration) -> Duration {

@@ -37,7 +37,8 @@ struct Range {
 
 impl Policy {
     pub(crate) fn new(configuration: &Configuration) -> Self {
-        let (mut blocks, mut starts) = (Vec::new(), Vec::new());
+        let mut blocks = Vec::new();
+        let mut starts = Vec::new();
         for network in &configuration.networks {
             for (block, name) in &network.owners {
                 if network.subnet.contains(block.first()) && network.subnet.contains(block.last()) {

@@ -48,7 +48,8 @@ impl Offload {
             self.checksum_field,
         ];
         let mut bytes = [0; Self::LENGTH];
-        (bytes[0], bytes[1]) = (self.needs_checksum.into(), self.kind);
+        bytes[0] = self.needs_checksum.into();
+        bytes[1] = self.kind;
         bytes[2..].copy_from_slice(fields.map(u16::to_ne_bytes).as_flattened());
         bytes
     }
@@ -74,10 +75,8 @@ impl<'a> Frame<'a> {
     /// Emits complete packets of at most `mtu` bytes, which is at least [`crate::mtu::FLOOR`]. `last_id` numbers the
     /// fragmented packets that have no ID. An inconsistent frame is dropped.
     pub(crate) fn split(&self, mtu: usize, last_id: &mut u16, mut emit: impl FnMut(BytesMut)) {
-        let (size, transport) = (
-            usize::from(self.offload.segment_size),
-            self.header.transport,
-        );
+        let size = usize::from(self.offload.segment_size);
+        let transport = self.header.transport;
         let is_plain =
             || self.packet[transport + tcp::FLAGS] & (tcp::SYN | tcp::RST | tcp::URG) == 0;
         match (self.offload.kind, self.header.tcp_payload) {
@@ -158,7 +157,8 @@ impl<'a> Frame<'a> {
             put16(&mut packet, ip::ID, *last_id);
         }
         let (header, payload) = packet.split_at(self.header.transport);
-        let (field, size) = (get16(header, ip::FRAGMENT), (mtu - header.len()) / 8 * 8);
+        let field = get16(header, ip::FRAGMENT);
+        let size = (mtu - header.len()) / 8 * 8;
         for (index, part) in payload.chunks(size).enumerate() {
             let offset = (field & ip::OFFSET_MASK) + (index * size / 8) as u16;
             if offset > ip::OFFSET_MASK {
@@ -190,7 +190,8 @@ mod tests {
     use crate::testbed::{UDP, ip_packet, tcp_packet};
 
     fn split(offload: Offload, packet: &[u8], mtu: usize) -> Vec<BytesMut> {
-        let (frame, mut pieces) = ([&offload.encode(), packet].concat(), Vec::new());
+        let frame = [&offload.encode(), packet].concat();
+        let mut pieces = Vec::new();
         Frame::parse(&frame)
             .unwrap()
             .split(mtu, &mut 0, |piece| pieces.push(piece));

@@ -159,7 +159,8 @@ impl Sessions {
         }
         match channel.noise.handle_incoming_packet(initiation.into()) {
             TunnResult::WriteToNetwork(response) => {
-                (channel.awaits_data, channel.last_initiation) = (true, ephemeral);
+                channel.awaits_data = true;
+                channel.last_initiation = ephemeral;
                 Acceptance::Response(indices.record(channel.id, response))
             }
             TunnResult::Err(WireGuardError::WrongTai64nTimestamp) => Acceptance::Outdated,
@@ -181,7 +182,8 @@ impl Sessions {
             || !channel.is_established
             || (channel.awaits_data && plaintext.is_empty());
         if completes_handshake {
-            (channel.is_established, channel.awaits_data) = (true, false);
+            channel.is_established = true;
+            channel.awaits_data = false;
             self.channels[..=position].rotate_right(1);
         }
         Some(Opened {
@@ -234,7 +236,8 @@ impl Sessions {
         let position = position.unwrap_or_else(|| {
             // `Tunn` requires a limiter, but leaves the checks to its caller.
             let limiter = Arc::new(RateLimiter::new(&own.public.0.into(), 0));
-            let (secret, table) = (own.secret.clone(), indices.table.clone());
+            let secret = own.secret.clone();
+            let table = indices.table.clone();
             let noise = Box::new(Tunn::new(
                 secret,
                 remote.0.into(),

@@ -85,9 +85,11 @@ impl Testbed {
 
     /// Gives a host the current keys of all others, after `edit` has changed that configuration.
     pub(crate) fn configure(&mut self, own: u8, edit: impl FnOnce(&mut Configuration)) {
-        let (mut configuration, mut owners) = (Configuration::default(), Vec::new());
+        let mut configuration = Configuration::default();
+        let mut owners = Vec::new();
         for (host, number) in self.hosts.iter().zip(0..) {
-            let (address, keys) = (*endpoint(number).ip(), host.keys.public());
+            let address = *endpoint(number).ip();
+            let keys = host.keys.public();
             configuration
                 .peers
                 .insert(number.to_string(), Peer { address, keys });
@@ -96,7 +98,8 @@ impl Testbed {
                 number.to_string(),
             ));
         }
-        (configuration.node, configuration.port) = (own.to_string(), PORT);
+        configuration.node = own.to_string();
+        configuration.port = PORT;
         configuration.peers.remove(&configuration.node);
         configuration.networks.push(Network {
             subnet: subnet(),
@@ -123,14 +126,16 @@ impl Testbed {
     /// Hands a frame from a TUN device to a host.
     #[cfg(test)]
     pub(crate) fn forward(&mut self, from: u8, frame: &[u8]) {
-        let (now, host) = (self.now, self.host(from));
+        let now = self.now;
+        let host = self.host(from);
         host.router.forward(subnet(), frame, now, &mut host.output);
         self.settle();
     }
 
     /// Hands a datagram to a host, whatever is cut. Its responses are carried by the next [`Self::settle`].
     pub(crate) fn receive(&mut self, to: u8, from: SocketAddrV4, datagram: &[u8]) {
-        let (now, host) = (self.now, self.host(to));
+        let now = self.now;
+        let host = self.host(to);
         host.router.receive(from, datagram, now, &mut host.output);
     }
 

@@ -66,7 +66,8 @@ impl Udp {
         &mut self,
         buffer: &'a mut [u8],
     ) -> Option<(SocketAddrV4, Chunks<'a, u8>)> {
-        let (mut data, control) = ([IoSliceMut::new(buffer)], Some(&mut self.control[..]));
+        let mut data = [IoSliceMut::new(buffer)];
+        let control = Some(&mut self.control[..]);
         let received = recvmsg::<SockaddrIn>(
             self.socket.as_raw_fd(),
             &mut data,
@@ -78,7 +79,8 @@ impl Udp {
             ControlMessageOwned::UdpGroSegments(size) => usize::try_from(size).ok(),
             _ => None,
         });
-        let (from, length) = (received.address?.into(), received.bytes);
+        let from = received.address?.into();
+        let length = received.bytes;
         Some((
             from,
             buffer.get(..length)?.chunks(size.unwrap_or(length).max(1)),
@@ -94,7 +96,8 @@ impl Udp {
                 <= MAX_BATCH_BYTES.min(MAX_SEGMENTS * self.segment_size);
         if !continues {
             self.flush();
-            (self.destination, self.segment_size) = (to, datagram.len());
+            self.destination = to;
+            self.segment_size = datagram.len();
         }
         self.batch.extend_from_slice(datagram);
     }

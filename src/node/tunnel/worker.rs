@@ -115,7 +115,8 @@ impl Worker {
             next_tick: Duration::ZERO,
             next_check: Duration::ZERO,
         };
-        let ((calls, received), (waker, woken)) = (sync_channel(QUEUED_CALLS), UnixStream::pair()?);
+        let (calls, received) = sync_channel(QUEUED_CALLS);
+        let (waker, woken) = UnixStream::pair()?;
         std::thread::Builder::new().spawn(move || worker.run(&received, &woken, &notifier))?;
         Ok(Handle { calls, waker })
     }
@@ -123,7 +124,8 @@ impl Worker {
     pub(crate) fn configure(&mut self, configuration: &Configuration, keys: &Keyring) {
         self.router.configure(configuration, keys);
         self.port = configuration.port;
-        (self.next_tick, self.next_check) = (Duration::ZERO, Duration::ZERO);
+        self.next_tick = Duration::ZERO;
+        self.next_check = Duration::ZERO;
     }
 
     pub(crate) fn health(&self) -> Health {
@@ -228,7 +230,8 @@ impl Worker {
 
     /// Repeats `read`, which returns a number of bytes, and flushes the output.
     fn batch(&mut self, mut read: impl FnMut(&mut Self, Duration) -> Option<usize>) {
-        let (now, mut total) = (self.started.elapsed(), 0);
+        let now = self.started.elapsed();
+        let mut total = 0;
         for _ in 0..BATCH_READS {
             match read(self, now) {
                 Some(bytes) if total + bytes < BATCH_BYTES => total += bytes,

@@ -107,7 +107,9 @@ impl<A: Agent> Daemon<A> {
     }
 
     fn run(mut self) {
-        let (input, mut lines, mut is_open) = (io::stdin(), Lines::default(), true);
+        let input = io::stdin();
+        let mut lines = Lines::default();
+        let mut is_open = true;
         let mut buffer = vec![0; 64 << 10];
         loop {
             self.ensure_started();
@@ -234,7 +236,8 @@ impl<A: Agent> Daemon<A> {
                 self.retire();
                 return Ok(());
             };
-            (inherited, listener) = (taken.0, Some(taken.1));
+            inherited = taken.0;
+            listener = Some(taken.1);
         }
         self.agent = Some(A::start(&desired.configuration, inherited, notifier)?);
         self.listener = listener;
@@ -278,7 +281,8 @@ impl<A: Agent> Daemon<A> {
     }
 
     fn retire(&mut self) {
-        (self.is_retired, self.listener) = (true, None);
+        self.is_retired = true;
+        self.listener = None;
         // Without the file, the generations decide again after a restart.
         let _ = storage::save(RETIRED, &true);
         if let Some(agent) = &mut self.agent {

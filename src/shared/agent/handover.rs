@@ -74,7 +74,8 @@ pub(crate) fn listen(address: &SocketAddrUnix) -> io::Result<OwnedFd> {
 }
 
 fn socket(flags: SocketFlags) -> io::Result<OwnedFd> {
-    let (kind, flags) = (SocketType::SEQPACKET, flags | SocketFlags::CLOEXEC);
+    let kind = SocketType::SEQPACKET;
+    let flags = flags | SocketFlags::CLOEXEC;
     Ok(net::socket_with(AddressFamily::UNIX, kind, flags, None)?)
 }
 

@@ -69,7 +69,8 @@ mod tests {
     #[tokio::test]
     async fn tasks_are_distributed_and_children_stay_on_their_thread() {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let (workers, (sender, mut receiver)) = (PinnedPool::default(), mpsc::channel(1));
+        let workers = PinnedPool::default();
+        let (sender, mut receiver) = mpsc::channel(1);
         let mut threads = HashSet::from([thread::current().id()]);
         for _ in 0..2 * cores {
             let sender = sender.clone();

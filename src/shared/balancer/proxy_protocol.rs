@@ -11,7 +11,8 @@ const BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";
 
 /// Returns the header to send before the client's data. Both addresses must belong to the same socket.
 pub(super) fn header(version: ProxyProtocol, client: SocketAddr, server: SocketAddr) -> Vec<u8> {
-    let (from, to) = (client.ip().to_canonical(), server.ip().to_canonical());
+    let from = client.ip().to_canonical();
+    let to = server.ip().to_canonical();
     let (family, family_and_length): (&str, [u8; 3]) = match from {
         IpAddr::V4(_) => ("TCP4", [0x11, 0, 12]),
         IpAddr::V6(_) => ("TCP6", [0x21, 0, 36]),

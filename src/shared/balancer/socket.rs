@@ -99,7 +99,8 @@ impl Socket {
             if latest == seen && latest != Activity::Blocked {
                 return;
             }
-            (seen, limit) = (latest, HALF_CLOSED_TIMEOUT);
+            seen = latest;
+            limit = HALF_CLOSED_TIMEOUT;
         }
     }
 
@@ -157,7 +158,8 @@ impl AsyncRead for Transport {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (stream, capacity) = (&self.socket.stream, buffer.remaining());
+        let stream = &self.socket.stream;
+        let capacity = buffer.remaining();
         loop {
             ready!(stream.poll_read_ready(context))?;
             let mut has_read = false;
@@ -225,7 +227,8 @@ mod tests {
     #[test]
     fn only_a_prompt_fin_counts_as_a_half_close() {
         let at = runtime::instant();
-        let (soon, late) = (at + HALF_CLOSE_WITHIN / 2, at + HALF_CLOSE_WITHIN * 2);
+        let soon = at + HALF_CLOSE_WITHIN / 2;
+        let late = at + HALF_CLOSE_WITHIN * 2;
         for (activity, fin, expected) in [
             (Activity::Read(at), soon, HALF_CLOSED_TIMEOUT),
             (Activity::Read(at), late, ABANDONED_TIMEOUT),

@@ -83,8 +83,10 @@ mod tests {
     async fn forwards_all_data_and_eof() {
         for bytes in [0, 1, PIPE_BYTES - 1, 3 * PIPE_BYTES + 7] {
             let sent: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
-            let ((mut client, from), (to, mut server)) = (pair().await, pair().await);
-            let ((from, _from), (_to, mut to)) = (from.into_split(), to.into_split());
+            let (mut client, from) = pair().await;
+            let (to, mut server) = pair().await;
+            let (from, _from) = from.into_split();
+            let (_to, mut to) = to.into_split();
             let pipe = Pipe::new().expect("a pipe");
             let mut received = Vec::new();
             let send = async {

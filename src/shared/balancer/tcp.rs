@@ -121,7 +121,8 @@ async fn join(
     };
     keepalive::configure(&container);
     container.write_all(&header).await?;
-    let (mut client, mut container) = (client.into_split(), container.into_split());
+    let mut client = client.into_split();
+    let mut container = container.into_split();
     let Err(error) = forward(&mut client, &mut container, &*target.host).await else {
         return Ok(());
     };
@@ -166,7 +167,8 @@ async fn forward(
     (from_container, to_container): &mut (OwnedReadHalf, OwnedWriteHalf),
     host: &dyn Host,
 ) -> io::Result<()> {
-    let (from_client, from_container) = (&*from_client, &*from_container);
+    let from_client = &*from_client;
+    let from_container = &*from_container;
     let both = async {
         let mut up = pin!(copy(from_client, to_container));
         let mut down = pin!(copy(from_container, to_client));
@@ -199,7 +201,8 @@ async fn forward(
 
 /// Connects to a backend. If one is expected soon, retries while the client stays connected.
 async fn connect(client: &TcpStream, backends: &Backends) -> Option<(Arc<Target>, Connection)> {
-    let (mut waiting, mut is_half_closed) = (None, false);
+    let mut waiting = None;
+    let mut is_half_closed = false;
     let prompt_until = runtime::deadline(HALF_CLOSE_WITHIN);
     loop {
         let connected = connect_now(backends).await;
@@ -294,7 +297,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = listener.local_addr().expect("an address");
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let (mut client, accepted) = (client.expect("connects"), accepted.expect("accepts").0);
+        let mut client = client.expect("connects");
+        let accepted = accepted.expect("accepts").0;
         client.write_all(b"GET /").await.expect("sends");
         accepted.readable().await.expect("sent");
         assert!(!has_closed(&accepted));

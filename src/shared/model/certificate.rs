@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_renewal_keeps_what_it_does_not_change() {
-        let (viewer, admin) = (("viewer", "shop", true), ("admin", "", true));
+        let viewer = ("viewer", "shop", true);
+        let admin = ("admin", "", true);
         assert_eq!(renewed(&[], None, None), "admin -");
         assert_eq!(renewed(&[viewer], None, None), "viewer shop");
         assert_eq!(renewed(&[viewer], Some("operator"), None), "operator shop");
@@ -218,7 +219,8 @@ mod tests {
         assert_eq!(renewed(&[viewer], Some("admin"), None), "admin -");
         assert_eq!(renewed(&[viewer, admin], None, None), "ambiguous");
         assert_eq!(renewed(&[viewer, admin], Some("viewer"), None), "ambiguous");
-        let (old_viewer, old_admin) = (("viewer", "shop", false), ("admin", "", false));
+        let old_viewer = ("viewer", "shop", false);
+        let old_admin = ("admin", "", false);
         assert_eq!(renewed(&[old_admin, old_viewer], None, None), "viewer shop");
         assert_eq!(renewed(&[viewer, old_admin], None, None), "viewer shop");
     }

@@ -206,10 +206,12 @@ mod tests {
 
     #[test]
     fn a_rotation_keeps_old_data_readable_and_hides_new_data() {
-        let (old, new) = ([7; KEY_BYTES], [8; KEY_BYTES]);
+        let old = [7; KEY_BYTES];
+        let new = [8; KEY_BYTES];
         let seal = Seal::new(&old);
         let sealed = |seal: &Seal| seal.seal(b"", [1; NONCE_BYTES], b"text");
-        let (before, secret) = (sealed(&seal), seal.derive(b""));
+        let before = sealed(&seal);
+        let secret = seal.derive(b"");
         let mut keyring = seal.keyring();
         keyring.propose(1, new);
         seal.set_keyring(keyring.clone());

@@ -58,7 +58,8 @@ impl Grant {
 
     fn read(text: &str) -> Option<Self> {
         let (kind, value) = text.split_once(':').unwrap_or((text, ""));
-        let (kind, value) = (kind.trim().to_ascii_lowercase(), value.trim());
+        let kind = kind.trim().to_ascii_lowercase();
+        let value = value.trim();
         let path = |path: &str| path.starts_with('/').then(|| paths::clean(path));
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-:/[]".contains(it);
         let word = Some(value).filter(|it| !it.is_empty() && it.chars().all(is_plain));
@@ -75,7 +76,8 @@ impl Grant {
             ("cap", _) => Self::capability(word?),
             ("ports" | "port", _) => {
                 let (first, last) = value.split_once('-').unwrap_or((value, value));
-                let (first, last) = (values::parse(first)?, values::parse(last)?);
+                let first = values::parse(first)?;
+                let last = values::parse(last)?;
                 (1..=last)
                     .contains(&first)
                     .then_some(Self::Ports(first, last))?

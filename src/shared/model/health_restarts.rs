@@ -56,12 +56,15 @@ mod tests {
 
     #[test]
     fn the_delay_grows_until_a_container_stays_healthy() {
-        let (mut now, mut restarts, mut delays) = (Timestamp::UNIX_EPOCH, None, Vec::new());
+        let mut now = Timestamp::UNIX_EPOCH;
+        let mut restarts = None;
+        let mut delays = Vec::new();
         for count in 1..=7 {
             let next = HealthRestarts::after(restarts, now);
             assert_eq!(next.is_loop(now), count >= 3);
             delays.push(next.delay(now).as_secs());
-            (now, restarts) = (now + next.delay(now), Some(next));
+            now += next.delay(now);
+            restarts = Some(next);
         }
         assert_eq!(delays, [10, 20, 40, 80, 160, 300, 300]);
         assert_eq!(

@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn entries_are_evicted_per_kind() {
-        let (mut history, at) = (History::default(), Timestamp::UNIX_EPOCH);
+        let mut history = History::default();
+        let at = Timestamp::UNIX_EPOCH;
         history.add(Entry::new(at, Kind::Node, "lost"));
         for number in 0..3000 {
             history.add(

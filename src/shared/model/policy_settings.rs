@@ -201,7 +201,8 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
 pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
     // An `f64` is precise enough for realistic CPU counts to round-trip.
     let cpus = |nanos: u64| (nanos as f64 / 1e9).to_string();
-    let (reserve, default) = (policy.reserve, policy.default_claim);
+    let reserve = policy.reserve;
+    let default = policy.default_claim;
     let ports = policy.random_ports;
     let share = policy.overcommit_per_mille;
     let value = |key: &str| match key {

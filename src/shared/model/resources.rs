@@ -213,7 +213,8 @@ impl fmt::Display for Cpus {
 fn decimal(amount: u64, unit: u64, places: u32) -> String {
     let scale = 10u128.pow(places);
     let scaled = u128::from(amount) * scale / u128::from(unit);
-    let (whole, part) = (scaled / scale, scaled % scale);
+    let whole = scaled / scale;
+    let part = scaled % scale;
     if part == 0 {
         return whole.to_string();
     }

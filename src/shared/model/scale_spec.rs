@@ -146,7 +146,8 @@ impl ScaleSpec {
     }
 
     fn check(&self, spec: &ServiceSpec) -> Result<(), ScaleSpecError> {
-        let (resources, mut ports) = (&spec.task.resources, spec.ports.iter());
+        let resources = &spec.task.resources;
+        let mut ports = spec.ports.iter();
         let has_port =
             ports.any(|port| port.mode == PublishMode::Ingress && port.protocol == "tcp");
         if !matches!(spec.mode, Mode::Replicated { .. }) {

@@ -62,7 +62,8 @@ impl Scaling {
     }
 
     fn inherit_from(&mut self, known: &Self) {
-        (self.written, self.is_off) = (known.written, known.is_off);
+        self.written = known.written;
+        self.is_off = known.is_off;
         self.replicas = self.clamp_replicas(known.replicas);
         self.why = match self.replicas == known.replicas {
             true => known.why.clone(),

@@ -85,7 +85,8 @@ impl Partial for Configuration {
 
     fn fill_from(&mut self, previous: &Self) {
         for name in &self.unconfirmed {
-            let (primary, standby) = (previous.primaries.get(name), previous.standbys.get(name));
+            let primary = previous.primaries.get(name);
+            let standby = previous.standbys.get(name);
             self.primaries.remove(name);
             self.primaries
                 .extend(primary.map(|it| (name.clone(), it.clone())));

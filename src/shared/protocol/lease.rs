@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn the_holder_stops_first_however_long_messages_take() {
         for (outward, back) in [(0, 0), (7, 0), (0, 7), (20, 20)] {
-            let (mut holder, mut grantor) = (Holder::new(1, at(0)), Grantor::new(None, at(0)));
+            let mut holder = Holder::new(1, at(0));
+            let mut grantor = Grantor::new(None, at(0));
             assert!(grantor.request(Some(1), false, at(1 + outward)));
             for now in (1 + outward..100).map(at) {
                 if now >= at(1 + outward + back) {

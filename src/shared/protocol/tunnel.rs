@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn an_unobserved_node_keeps_the_stored_addresses_that_have_not_moved() {
         let previous: Configuration = serde_json::from_str(STORED).unwrap();
-        let (before, mut new) = (&previous.networks[0].owners, previous.clone());
+        let before = &previous.networks[0].owners;
+        let mut new = previous.clone();
         let moved = (before[0].0, "a".to_owned());
         new.networks[0].owners = vec![moved.clone()];
         new.networks[0].unobserved.insert("b".to_owned());

@@ -212,10 +212,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_jump_counts_once_it_is_accepted() {
         for hours in [2, -2] {
-            let (start, jump) = (
-                Timestamp::constant(1_800_000_000, 0),
-                SignedDuration::from_hours(hours),
-            );
+            let start = Timestamp::constant(1_800_000_000, 0);
+            let jump = SignedDuration::from_hours(hours);
             let _simulation = simulate(start, 7);
             let skew = Skew::default();
             let in_process = async {

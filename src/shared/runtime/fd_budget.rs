@@ -48,7 +48,8 @@ pub async fn run_unauthenticated<T>(work: impl Future<Output = io::Result<T>>) -
 /// The kernel assigns the lowest free number, so all below that of `socket` are in use. The ingress may be the cause,
 /// so the first few clients are always admitted.
 pub fn exceeds_client_budget(socket: &impl AsRawFd, clients: usize) -> bool {
-    let (in_use, limit) = (usize::try_from(socket.as_raw_fd()).unwrap_or(0), limit());
+    let in_use = usize::try_from(socket.as_raw_fd()).unwrap_or(0);
+    let limit = limit();
     in_use >= limit / 4 * 3 && clients >= limit / 16
 }
 

@@ -100,7 +100,8 @@ mod tests {
         let locks = KeyedLock::default();
         let shared = (locks.lock_shared(1).await, locks.lock_shared(1).await);
         assert!(locks.can_share(&1));
-        let (mut first, mut second) = (locks.lock(1).boxed(), locks.lock_shared(1).boxed());
+        let mut first = locks.lock(1).boxed();
+        let mut second = locks.lock_shared(1).boxed();
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut second).now_or_never().is_none());
         assert!(!locks.can_share(&1));

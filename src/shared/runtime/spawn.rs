@@ -272,9 +272,11 @@ mod tests {
     async fn kill_aborts_all_descendant_tasks() {
         let (alive, mut left) = tokio::sync::mpsc::channel::<()>(1);
         let process = Process::new();
-        let (inner, tasks) = (alive.clone(), Tasks::new());
+        let inner = alive.clone();
+        let tasks = Tasks::new();
         process.spawn(async move {
-            let (deeper, deepest) = (inner.clone(), inner.clone());
+            let deeper = inner.clone();
+            let deepest = inner.clone();
             tasks.spawn(tracing::Span::none(), async move {
                 spawn_detached(tracing::Span::none(), async move {
                     let _kept = deepest;

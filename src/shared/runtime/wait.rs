@@ -95,7 +95,8 @@ impl<K: Ord + Clone> KeyedSignal<K> {
 
     /// Signals the next change of any of `keys`.
     pub fn next(&self, keys: Vec<K>) -> impl Future<Output = ()> {
-        let (waiter, mut waiters) = (Arc::new(Notify::new()), self.waiters.lock());
+        let waiter = Arc::new(Notify::new());
+        let mut waiters = self.waiters.lock();
         waiters.last_serial += 1;
         let serial = waiters.last_serial;
         let entries = keys
@@ -163,7 +164,8 @@ mod tests {
     #[tokio::test]
     async fn a_change_right_after_any_check_is_not_lost() {
         for failed_checks in 1..5 {
-            let (keyed, channel) = (KeyedSignal::default(), watch::Sender::new(0));
+            let keyed = KeyedSignal::default();
+            let channel = watch::Sender::new(0);
             let checks = Cell::new(0);
             let condition = || {
                 match checks.replace(checks.get() + 1) % 2 {
@@ -186,11 +188,9 @@ mod tests {
     #[tokio::test]
     async fn a_change_wakes_only_the_waiters_of_its_key() {
         let signal = KeyedSignal::default();
-        let (one, both, other) = (
-            signal.next(vec![1]),
-            signal.next(vec![0, 1]),
-            signal.next(vec![0, 2]),
-        );
+        let one = signal.next(vec![1]);
+        let both = signal.next(vec![0, 1]);
+        let other = signal.next(vec![0, 2]);
         signal.notify(&1);
         let woken = [one, both, other].map(|waiter| waiter.now_or_never().is_some());
         assert_eq!(woken, [true, true, false]);
@@ -200,12 +200,11 @@ mod tests {
 
     #[tokio::test]
     async fn waiters_wake_in_fifo_order() {
-        let (signal, order) = (
-            Arc::new(KeyedSignal::default()),
-            Arc::new(Mutex::new(Vec::new())),
-        );
+        let signal = Arc::new(KeyedSignal::default());
+        let order = Arc::new(Mutex::new(Vec::new()));
         for number in 0..16 {
-            let (signal, order) = (Arc::clone(&signal), Arc::clone(&order));
+            let signal = Arc::clone(&signal);
+            let order = Arc::clone(&order);
             spawn_detached(tracing::Span::none(), async move {
                 signal.next(vec![()]).await;
                 order.lock().push(number);

@@ -99,7 +99,8 @@ impl Gate {
     /// Creates a sign-in link and returns its path.
     pub fn link(&mut self, session: &Session, random: &LinkSecrets, now: Timestamp) -> String {
         self.evict_oldest();
-        let (token, path) = (BASE64.encode(random.token), BASE64.encode(random.path));
+        let token = BASE64.encode(random.token);
+        let path = BASE64.encode(random.path);
         let plain = serde_json::to_vec(session).expect("a session has only text and numbers");
         let cookie = BASE64.encode(self.seal.seal(&context(&path), random.nonce, &plain));
         self.links.insert(

@@ -163,7 +163,8 @@ async fn receive(
     mut to: impl AsyncWrite + Unpin,
     on_close: OnClose,
 ) -> io::Result<()> {
-    let (mut pending, mut is_open) = (BytesMut::new(), true);
+    let mut pending = BytesMut::new();
+    let mut is_open = true;
     loop {
         tokio::select! {
             biased;

@@ -49,7 +49,8 @@ impl Node {
     /// Connects a leader that sends each client its scope and then its own bytes. It refuses the scope `refused`.
     fn lead(&self) -> Runtime {
         let runtime = Runtime::new().unwrap();
-        let (path, tasks) = (self.directory.path().join("link"), runtime.handle().clone());
+        let path = self.directory.path().join("link");
+        let tasks = runtime.handle().clone();
         let stream = runtime
             .block_on(tokio::net::UnixStream::connect(path))
             .unwrap();
@@ -76,7 +77,8 @@ fn open(directory: &Path, inherited: Inheritance) -> SocketAgent {
 
 /// Sends text, closes that direction, and returns the response.
 fn exchange(mut client: UnixStream, text: &str) -> String {
-    let (mut writer, mut response) = (client.try_clone().unwrap(), String::new());
+    let mut writer = client.try_clone().unwrap();
+    let mut response = String::new();
     std::thread::scope(|threads| {
         threads.spawn(move || {
             writer.write_all(text.as_bytes()).unwrap();

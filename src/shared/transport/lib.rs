@@ -225,7 +225,8 @@ impl DialFactory for Transports {
                 port,
                 tls: Some(dir),
             } => {
-                let (endpoint, shared) = (endpoint.clone(), self.shared.clone());
+                let endpoint = endpoint.clone();
+                let shared = self.shared.clone();
                 let shared = move || shared.as_ref()?.files_for(&endpoint);
                 Arc::new(tls::TlsDial::new(host.clone(), *port, dir.clone(), shared))
             }

@@ -34,7 +34,8 @@ impl LastAddresses {
         &self,
         lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
-        let (last, shared) = (self.0.lock().clone(), self.clone());
+        let last = self.0.lock().clone();
+        let shared = self.clone();
         let storing = async move {
             let found = lookup.await?;
             shared.0.lock().clone_from(&found);

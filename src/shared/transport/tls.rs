@@ -71,8 +71,10 @@ impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> 
     }
 
     fn dial(&self) -> DialFuture {
-        let (tcp, dir) = (self.tcp.clone(), self.dir.clone());
-        let (host, port) = (tcp.host.clone(), tcp.port);
+        let tcp = self.tcp.clone();
+        let dir = self.dir.clone();
+        let host = tcp.host.clone();
+        let port = tcp.port;
         let config = self.config();
         Box::pin(async move {
             let connecting = async {
@@ -260,7 +262,8 @@ mod tests {
 
     #[test]
     fn renewed_files_are_reloaded() {
-        let (before, after) = (directory(), directory());
+        let before = directory();
+        let after = directory();
         let files = Reloading::new(TlsFiles::within(before.path()), read_config);
         let first = files.current().expect("usable");
         assert!(Arc::ptr_eq(&first, &files.current().expect("usable")));

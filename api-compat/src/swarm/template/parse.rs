@@ -147,7 +147,8 @@ fn segments(text: &str) -> Result<Vec<Segment>, ParseError> {
                 closed.or_else(|| Some((rest.trim_ascii_start().strip_prefix("-}}")?, true)));
             let (rest, is_trimmed) =
                 closed.ok_or_else(|| error("comment ends before closing delimiter"))?;
-            (at, trims) = (text.len() - rest.len(), is_trimmed);
+            at = text.len() - rest.len();
+            trims = is_trimmed;
             continue;
         }
         let length = length_of_action(inside).ok_or_else(|| error("unclosed action"))?;

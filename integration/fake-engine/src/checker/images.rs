@@ -33,7 +33,8 @@ pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
         let candidates = candidates(history, &with.image, create);
         if !candidates.is_empty() && !candidates.contains(&container.image.as_str()) {
             let candidates: Vec<_> = candidates.into_iter().map(digits).collect();
-            let (name, image) = (&container.name, digits(&container.image));
+            let name = &container.name;
+            let image = digits(&container.image);
             violations.push(format!(
                 "{name} on {node} was created from {image}, and {} resolved to {}",
                 with.image,

@@ -291,7 +291,8 @@ fn check_placements(placements: &[PlacementRecord], engines: &[Contents]) -> Vec
         let Some(request) = &container.request else {
             continue;
         };
-        let (id, name) = (short(&container.id), &container.name);
+        let id = short(&container.id);
+        let name = &container.name;
         if let Some(other) = names.insert(name, id) {
             violations.push(format!("{other} and {id} are both called {name}"));
         }
@@ -325,7 +326,8 @@ fn check_placements(placements: &[PlacementRecord], engines: &[Contents]) -> Vec
                 placed.name
             )),
             Some(id) if !existing.contains(id) => {
-                let (name, id) = (&placed.name, short(id));
+                let name = &placed.name;
+                let id = short(id);
                 violations.push(format!("{name} is bound to {id}, which does not exist"));
             }
             Some(_) => {}
@@ -383,7 +385,8 @@ fn acknowledged(
         else {
             continue;
         };
-        let (found, removals) = (found(id), removals.get(id).map_or(&[][..], Vec::as_slice));
+        let found = found(id);
+        let removals = removals.get(id).map_or(&[][..], Vec::as_slice);
         let label = name.as_deref().unwrap_or("a container without a name");
         if removals.iter().any(|removal| removal.is_done()) {
             if !found.is_empty()
@@ -469,7 +472,8 @@ fn check_name_reuse(history: &[Operation]) -> Vec<String> {
             let held_until = first_release.get(id).copied().unwrap_or(u64::MAX);
             for (second, other, _) in creates {
                 if second.begun > first.ended && second.ended <= held_until && other != id {
-                    let (id, other) = (short(id), short(other));
+                    let id = short(id);
+                    let other = short(other);
                     violations.push(format!("{name} was given to {other} while {id} had it"));
                 }
             }
@@ -559,7 +563,8 @@ mod tests {
                 (Action::Remove { container }, None)
             }
             ["rename", id, new_name] => {
-                let (container, new_name) = ((*id).to_owned(), (*new_name).to_owned());
+                let container = (*id).to_owned();
+                let new_name = (*new_name).to_owned();
                 (
                     Action::Rename {
                         container,

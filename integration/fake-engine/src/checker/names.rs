@@ -460,7 +460,8 @@ mod tests {
             let container = id(container);
             Action::Remove { container }
         } else if let Some((container, new_name)) = bare.split_once('>') {
-            let (container, new_name) = (id(container), id(new_name));
+            let container = id(container);
+            let new_name = id(new_name);
             Action::Rename {
                 container,
                 new_name,

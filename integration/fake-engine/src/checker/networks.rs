@@ -151,7 +151,8 @@ fn joined(
 ) -> Vec<String> {
     let mut violations = Vec::new();
     for (_, container) in containers(engines).filter(|(_, container)| container.is_up) {
-        let (id, name) = (&container.id, &container.name);
+        let id = &container.id;
+        let name = &container.name;
         let placed = placements
             .iter()
             .find(|placed| placed.container.as_ref() == Some(id));
@@ -167,7 +168,8 @@ fn joined(
                     let ids: Vec<_> = ids.iter().map(|id| short(id)).collect();
                     ids.join(" ")
                 };
-                let (committed, seen) = (short(&committed), short(&seen));
+                let committed = short(&committed);
+                let seen = short(&seen);
                 violations.push(format!(
                     "{name} has the committed networks [{committed}] and is in [{seen}]"
                 ));
@@ -239,7 +241,8 @@ mod tests {
                     (action, Some(words[1].clone()))
                 }
                 _ => {
-                    let (container, network) = (words[1].clone(), words[2].clone());
+                    let container = words[1].clone();
+                    let network = words[2].clone();
                     (
                         Action::Network(NetworkAction::Disconnect { container, network }),
                         None,
@@ -318,8 +321,9 @@ mod tests {
                 ..PlacementRecord::default()
             }
         });
-        let (operations, contents, placed): (Vec<_>, Vec<_>, Vec<_>) =
-            (operations.collect(), contents.collect(), placed.collect());
+        let operations: Vec<_> = operations.collect();
+        let contents: Vec<_> = contents.collect();
+        let placed: Vec<_> = placed.collect();
         let violations = check(&operations, &records, &placed, &contents).join("; ");
         assert_eq!(violations, expected, "{history} | {known} | {engines}");
     }

@@ -40,7 +40,8 @@ pub fn duplicate_addresses(engines: &[Contents]) -> Vec<String> {
     for (network, members) in by_network(engines) {
         let several = members.iter().filter(|(_, holders)| holders.len() > 1);
         violations.extend(several.map(|(address, holders)| {
-            let (holders, network) = (holders.join(" and "), short(network));
+            let holders = holders.join(" and ");
+            let network = short(network);
             format!("{holders} have address {address} of network {network}")
         }));
     }
@@ -58,7 +59,8 @@ pub fn check(engines: &[Contents]) -> Vec<String> {
         let names = names.collect();
         let messages = engines.iter().filter_map(|engine| {
             let reason = connectivity_problem(engine, engines, network, &names)?;
-            let (network, node) = (short(network), &engine.node);
+            let network = short(network);
+            let node = &engine.node;
             Some(format!("network {network} on {node}: {reason}"))
         });
         violations.extend(messages);

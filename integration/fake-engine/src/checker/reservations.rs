@@ -54,7 +54,8 @@ impl<'a> Node<'a> {
 
     /// Returns the longest linearizable prefix.
     fn longest_order(&self) -> Prefix {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![Prefix::new()]);
+        let mut seen = BTreeSet::new();
+        let mut open = vec![Prefix::new()];
         while let Some(prefix) = open.pop() {
             if prefix.len() == self.operations.len() {
                 return prefix;

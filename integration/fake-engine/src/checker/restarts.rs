@@ -278,7 +278,8 @@ mod tests {
             let violations = check(&running, &[change], &hosts(3, outages)).join("; ");
             violations.split(',').next().unwrap_or_default().to_owned()
         };
-        let (original, copy) = (instance("web", "1", "n1"), instance("web", "2", "n2"));
+        let original = instance("web", "1", "n1");
+        let copy = instance("web", "2", "n2");
         let other = instance("db", "3", "n1");
         for (verb, container, at, outages, expected) in [
             (Verb::Stop, &original, 9, "", "web was stopped"),

@@ -63,7 +63,8 @@ pub fn check(
     for engine in engines {
         // Anonymous volumes belong to their containers.
         for volume in engine.volumes.iter().filter(|it| it.name.len() < 64) {
-            let (name, node) = (volume.name.as_str(), engine.node.as_str());
+            let name = volume.name.as_str();
+            let node = engine.node.as_str();
             nodes.entry(name).or_default().insert(node);
             if volume.is_tracked {
                 continue;
@@ -193,10 +194,8 @@ fn acknowledged(
             let mut all = history.iter();
             all.any(|operation| does(operation) && is_final(operation, undoes))
         };
-        let (creates, removes) = (
-            |o: &Operation| creates(o, name),
-            |o: &Operation| removes(o, name),
-        );
+        let creates = |o: &Operation| creates(o, name);
+        let removes = |o: &Operation| removes(o, name);
         if !is_there && by(&creates, &removes) {
             violations.push(format!("volume {name} was created but is missing"));
         }
@@ -309,7 +308,8 @@ mod tests {
                     ..Contents::default()
                 }
             });
-        let (records, contents): (Vec<_>, Vec<_>) = (records.collect(), contents.collect());
+        let records: Vec<_> = records.collect();
+        let contents: Vec<_> = contents.collect();
         let violations = check(&operations, &records, &contents, |it| it == "~").join("; ");
         assert_eq!(violations, expected, "{history} | {known} | {engines}");
     }

@@ -93,7 +93,8 @@ fn world() -> World {
             after,
         };
         world.apply(Command::StepTeam { step });
-        let (container, volume) = (format!("{name}-web"), format!("{name}-data"));
+        let container = format!("{name}-web");
+        let volume = format!("{name}-data");
         let reserved = reservation(1, number, &container, &[], &[volume.as_str()]);
         let item = json!({"Image": "a", "ImageID": "sha256:1", "Labels": {COMPOSE_PROJECT: name}});
         world.starts(Reservation { team, ..reserved }, item);

@@ -26,7 +26,8 @@ impl Client {
     ) -> Option<()> {
         let removal = format!("/containers/{name}?force=1");
         self.send(Method::DELETE, &removal, Value::Null).await;
-        let (create, mut report) = (format!("/containers/create?name={name}"), Report::default());
+        let create = format!("/containers/create?name={name}");
+        let mut report = Report::default();
         for _ in 0..MAX_ROUNDS {
             let response = self
                 .send_bytes(

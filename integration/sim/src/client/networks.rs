@@ -13,7 +13,8 @@ impl Client {
         let action = Action::Network(NetworkAction::Create {
             name: name.to_owned(),
         });
-        let (what, body) = (format!("network create {name}"), json!({ "Name": name }));
+        let what = format!("network create {name}");
+        let body = json!({ "Name": name });
         self.act(action, &what, Method::POST, "/networks/create", body)
             .await
     }

@@ -112,7 +112,8 @@ impl ServiceOptions {
         };
         let program = if self.fails { "fail" } else { "sleep" };
         let ports = self.port.iter().map(|port| {
-            let (protocol, mode) = ("tcp", "host");
+            let protocol = "tcp";
+            let mode = "host";
             json!({"Protocol": protocol, "TargetPort": 80, "PublishedPort": port, "PublishMode": mode})
         });
         let ingress = self.ingress.iter();
@@ -224,7 +225,8 @@ impl Client {
 
     /// Creates a service.
     pub(crate) async fn create_service(&self, options: &ServiceOptions) -> Reply {
-        let (mark, what) = (self.mark(), format!("service create {}", options.name));
+        let mark = self.mark();
+        let what = format!("service create {}", options.name);
         let body = options.body(&mark);
         let action = Action::Service(ServiceAction::Create { mark });
         self.act(action, &what, Method::POST, "/services/create", body)
@@ -234,7 +236,8 @@ impl Client {
     /// Updates a service by name. Returns `None` if it is not found.
     pub(crate) async fn update_service(&self, options: &ServiceOptions) -> Option<Reply> {
         let known = self.find_service(&options.name).await?;
-        let (mark, what) = (self.mark(), format!("update {}", options.name));
+        let mark = self.mark();
+        let what = format!("update {}", options.name);
         let body = options.body(&mark);
         Some(self.change_service(&what, &known, mark, body).await)
     }
@@ -242,7 +245,8 @@ impl Client {
     /// Changes how many tasks a replicated service has, as `docker service scale` does.
     pub(crate) async fn scale_service(&self, name: &str, replicas: u64) -> Option<Reply> {
         let known = self.find_service(name).await?;
-        let (mark, mut body) = (self.mark(), known["Spec"].clone());
+        let mark = self.mark();
+        let mut body = known["Spec"].clone();
         body["Mode"].get("Replicated")?;
         body["Mode"] = json!({"Replicated": {"Replicas": replicas}});
         body["Labels"][MARK] = json!(mark);
@@ -252,10 +256,8 @@ impl Client {
 
     /// Creates a service from a complete spec.
     pub(crate) async fn create_service_from(&self, mut body: Value) -> Reply {
-        let (mark, what) = (
-            self.mark(),
-            format!("service create {}", text(&body["Name"])),
-        );
+        let mark = self.mark();
+        let what = format!("service create {}", text(&body["Name"]));
         body["Labels"][MARK] = json!(mark);
         let action = Action::Service(ServiceAction::Create { mark });
         self.act(action, &what, Method::POST, "/services/create", body)
@@ -263,7 +265,8 @@ impl Client {
     }
 
     async fn change_service(&self, what: &str, known: &Value, mark: String, body: Value) -> Reply {
-        let (id, what) = (text(&known["ID"]), format!("service {what}"));
+        let id = text(&known["ID"]);
+        let what = format!("service {what}");
         let version = &known["Version"]["Index"];
         let target = format!("/services/{id}/update?version={version}");
         let action = Action::Service(ServiceAction::Update { service: id, mark });
@@ -273,7 +276,8 @@ impl Client {
     /// Rolls a service back to its previous spec.
     pub(crate) async fn roll_back_service(&self, name: &str) -> Option<Reply> {
         let known = self.find_service(name).await?;
-        let (service, version) = (text(&known["ID"]), &known["Version"]["Index"]);
+        let service = text(&known["ID"]);
+        let version = &known["Version"]["Index"];
         let target = format!("/services/{service}/update?version={version}&rollback=previous");
         let action = Action::Service(ServiceAction::Rollback { service });
         let what = format!("service rollback {name}");
@@ -389,7 +393,8 @@ fn read_task(
         let at: Timestamp = at.as_str()?.parse().ok()?;
         Duration::try_from(clock::now().duration_since(at)).ok()
     };
-    let (id, service) = (text(&object["ID"]), text(&object["ServiceID"]));
+    let id = text(&object["ID"]);
+    let service = text(&object["ServiceID"]);
     let reserved = &object["Spec"]["Resources"]["Reservations"];
     Some(Task {
         is_current: current.contains(&id),

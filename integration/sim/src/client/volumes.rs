@@ -15,7 +15,8 @@ impl Client {
 
     /// The same with labels.
     pub(crate) async fn create_labelled_volume(&self, name: &str, labels: Option<Value>) -> Reply {
-        let (mut body, what) = (json!({ "Name": name }), format!("volume create {name}"));
+        let mut body = json!({ "Name": name });
+        let what = format!("volume create {name}");
         if let Some(labels) = labels {
             body["Labels"] = labels;
         }
@@ -28,7 +29,8 @@ impl Client {
     /// Removes a volume.
     pub(crate) async fn remove_volume(&self, name: &str, force: bool) -> Reply {
         let target = format!("/volumes/{name}?force={force}");
-        let (what, there) = (format!("volume rm {name}"), self.world.volumes_named(name));
+        let what = format!("volume rm {name}");
+        let there = self.world.volumes_named(name);
         self.world.note_seen(&there);
         let name = name.to_owned();
         let action = Action::Volume(VolumeAction::Remove { name });

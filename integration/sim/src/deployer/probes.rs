@@ -43,7 +43,9 @@ impl Deployer {
         let own = self.container_name();
         let probes = probes_of(*kind, reference, &own, &self.name("probe"));
         let probe = any_of(&mut self.rng, &probes).expect("each kind has probes");
-        let (method, target, body) = (&probe.method, &probe.target, &probe.body);
+        let method = &probe.method;
+        let target = &probe.target;
+        let body = &probe.body;
         let response = self.client.send(method.clone(), target, body.clone()).await;
         let what = format!("{}: {method} {target} {body}", self.client.name);
         let steps = &self.client.world.steps;

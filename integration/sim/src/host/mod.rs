@@ -428,7 +428,8 @@ impl Host {
 
     async fn serve(self: Arc<Self>, end: End, handle: Handle, run: u64) {
         let service = service_fn(move |request| {
-            let (host, handle) = (Arc::clone(&self), handle.clone());
+            let host = Arc::clone(&self);
+            let handle = handle.clone();
             async move { Ok::<_, Infallible>(host.handle(request, handle, run).await) }
         });
         // The client sees connection errors at its own end.
@@ -578,7 +579,8 @@ impl Host {
         if let Some(fault) = fault {
             self.steps.faults.count(fault.effect());
         }
-        let (mut before, mut after) = (pause, Duration::ZERO);
+        let mut before = pause;
+        let mut after = Duration::ZERO;
         match fault {
             None => {}
             Some(Fault::ResetBefore) => {
@@ -856,8 +858,10 @@ pub(super) struct DialHost {
 
 impl Dial for DialHost {
     fn dial(&self) -> DialFuture {
-        let (host, incarnation) = (self.host.clone(), Arc::clone(&self.incarnation));
-        let (manager, is_first) = (self.manager, self.is_first);
+        let host = self.host.clone();
+        let incarnation = Arc::clone(&self.incarnation);
+        let manager = self.manager;
+        let is_first = self.is_first;
         Box::pin(async move {
             let host = host.ok_or(io::ErrorKind::ConnectionRefused)?;
             if is_first && host.lock().is_renumbered {
@@ -869,7 +873,9 @@ impl Dial for DialHost {
     }
 
     fn probe_host(&self) -> HostProbeFuture {
-        let (host, manager, is_first) = (self.host.clone(), self.manager, self.is_first);
+        let host = self.host.clone();
+        let manager = self.manager;
+        let is_first = self.is_first;
         Box::pin(async move {
             match host {
                 Some(host) if is_first && host.lock().is_renumbered => std::future::pending().await,

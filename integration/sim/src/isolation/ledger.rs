@@ -41,7 +41,8 @@ impl Ledger {
             }
         }
         for volume in now.volumes() {
-            let (name, team) = (&volume.spec.name, &volume.team);
+            let name = &volume.spec.name;
+            let team = &volume.team;
             if let Some(known) = before.volume(name)
                 && known.created == volume.created
                 && known.team != *team

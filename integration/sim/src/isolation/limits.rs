@@ -20,7 +20,8 @@ pub(crate) fn is_barred(cluster: &Cluster, owner: Option<&TeamName>, spec: &Serv
 }
 
 fn exceeds_quota(cluster: &Cluster, team: &Team, spec: &ServiceSpec) -> bool {
-    let (limits, defaults) = (&spec.task.resources, team.default_limits);
+    let limits = &spec.task.resources;
+    let defaults = team.default_limits;
     let or = |limit, default| if limit == 0 { default } else { limit };
     let mut total = Resources::new(
         or(limits.limit_cpu_nanos, defaults.cpu_nanos),

@@ -32,7 +32,8 @@ pub(crate) async fn violations(admin: &Client) -> Vec<String> {
 
 /// Adds up the limits that the engines enforce, not those that the cluster has reserved.
 fn over_quota(world: &World, team: &Team) -> Option<String> {
-    let (name, quota) = (team.name.as_str(), team.quota);
+    let name = team.name.as_str();
+    let quota = team.quota;
     let mut used = Resources::ZERO;
     for container in world.hosts.iter().flat_map(|host| host.engine.containers()) {
         if container.phase.is_up() && names::team_of(&container.name) == Some(name) {

@@ -77,7 +77,8 @@ impl Copying {
         node: &mut Node,
         others: &mut Keepers,
     ) -> Result<bool, (Failure, String)> {
-        let (now, other) = (others.now, |why| (Failure::Other, why));
+        let now = others.now;
+        let other = |why| (Failure::Other, why);
         if !matches!(self.phase, Phase::Begin | Phase::Send) {
             self.held += STEP;
         }
@@ -197,7 +198,8 @@ impl Copying {
 
 /// Starts the containers that were stopped for a copy. Returns true if one waits for the leader.
 pub(super) fn resume(process: &Process, node: &mut Node, now: Duration) -> bool {
-    let (configuration, mut needs_leader) = (&process.configuration, false);
+    let configuration = &process.configuration;
+    let mut needs_leader = false;
     let expired = process.leases.expired(configuration, now);
     for (id, stop) in node.disk.stops.clone() {
         let users = node.host.engine.volume_users(VOLUME);
@@ -210,7 +212,8 @@ pub(super) fn resume(process: &Process, node: &mut Node, now: Duration) -> bool 
                 starts_unless_stopped: it.restart == "unless-stopped",
                 volumes: it.mounts.iter().map(|it| it.volume.clone()).collect(),
             });
-        let (engine, boot) = (&node.host.engine, node.boot.to_string());
+        let engine = &node.host.engine;
+        let boot = node.boot.to_string();
         let step = resume::next_step(
             (&stop, container.as_ref()),
             (configuration, &expired),

@@ -30,10 +30,8 @@ pub(super) fn step(
         return Ok(false);
     }
     node.host.engine.add_volume(VOLUME);
-    let (inner, found) = (
-        pairing.to_string(),
-        node.found().ok_or("the volume is missing")?,
-    );
+    let inner = pairing.to_string();
+    let found = node.found().ok_or("the volume is missing")?;
     let is_empty = node.data().is_none_or(Data::is_empty);
     let facts = Facts {
         is_in_place: found.inner == inner,

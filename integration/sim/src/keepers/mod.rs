@@ -114,7 +114,8 @@ impl Shared {
             history: History::default(),
             violations: BTreeSet::new(),
         })));
-        let (keepers, start) = (shared.clone(), clock::instant());
+        let keepers = shared.clone();
+        let start = clock::instant();
         world.spawn(async move {
             loop {
                 keepers.lock().step(clock::instant().duration_since(start));
@@ -216,7 +217,8 @@ impl Keepers {
     }
 
     fn run(&mut self, own: &mut Keeper) {
-        let (now, host) = (self.now, Arc::clone(&own.node.host));
+        let now = self.now;
+        let host = Arc::clone(&own.node.host);
         let run = host.engine.keeper();
         let current = run.as_ref().map(|it| (&it.id, it.started));
         if (own.process.as_ref()).is_some_and(|it| current != Some((&it.run.id, it.run.started))) {
@@ -246,7 +248,8 @@ impl Keepers {
         let mut process = (own.process.take())
             .unwrap_or_else(|| Process::start(run.clone(), configuration(), &mut own.node, now));
         if process.run.updates != run.updates {
-            (process.configuration, process.run.updates) = (configuration(), run.updates);
+            process.configuration = configuration();
+            process.run.updates = run.updates;
         }
         let status = process.step(&mut own.node, self);
         host.engine.set_keeper_status(&run.id, Some(status));
@@ -258,7 +261,8 @@ impl Keepers {
     }
 
     fn write(&mut self, node: &mut Node) {
-        let (writers, now) = (node.writers(), self.now);
+        let writers = node.writers();
+        let now = self.now;
         let exists = |id: &String| writers.iter().any(|it| it.id == *id);
         node.fenced.retain(exists);
         node.paused.retain(|id, _| exists(id));
@@ -374,7 +378,8 @@ impl Keeper {
                 .host
                 .engine
                 .set_keeper_status(&process.run.id, None);
-            (self.restarts_at, self.hung_since) = (now + RESTART_TIME, None);
+            self.restarts_at = now + RESTART_TIME;
+            self.hung_since = None;
         }
     }
 

@@ -119,7 +119,8 @@ impl Process {
     }
 
     fn renew(&mut self, node: &mut Node, others: &mut Keepers) {
-        let (configuration, now) = (&self.configuration, others.now);
+        let configuration = &self.configuration;
+        let now = others.now;
         self.leases.forget_contacts(configuration);
         if self.leases.watched(configuration).contains(VOLUME) && !node.host.is_hung() {
             self.leases.set_obstacle(VOLUME, None);
@@ -299,7 +300,8 @@ impl Process {
         match (copying.step(self, node, others), purpose) {
             (Ok(false), purpose) => self.copies.push_front((copying, purpose)),
             (result, Purpose::Round(group)) => {
-                let (held, result) = (copying.held, result.map(|_| Round::default()));
+                let held = copying.held;
+                let result = result.map(|_| Round::default());
                 self.rounds.end(&group, &Ending { held, result }, now);
             }
             (result, Purpose::Flush(started)) => {

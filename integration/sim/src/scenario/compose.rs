@@ -52,7 +52,8 @@ fn show(client: &Client) {
 }
 
 fn read_options(version: &str, options: &[&str]) -> Option<(Release, Option<Interruption>)> {
-    let (mut release, mut interruption) = (Release::new(version.parse().ok()?), None);
+    let mut release = Release::new(version.parse().ok()?);
+    let mut interruption = None;
     for option in options {
         match option.split_once('=').unwrap_or((option, "")) {
             ("replicas", count) => release.replicas = count.parse().ok()?,

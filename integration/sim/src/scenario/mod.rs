@@ -228,7 +228,8 @@ async fn crash_at_each_step(crash: Crash) -> String {
         };
         match lines.last_mut() {
             Some((_, _, last, last_at, same)) if *same == outcome => {
-                (*last, *last_at) = (step, crashed_at);
+                *last = step;
+                *last_at = crashed_at;
             }
             _ => lines.push((step, crashed_at.clone(), step, crashed_at, outcome)),
         }
@@ -437,7 +438,8 @@ impl Runner {
                     let volumes = host.engine.volumes();
                     let held = volumes.iter().find(|volume| volume.name == *name);
                     if let Some(held) = held {
-                        let (node, data) = (&host.name, &held.data);
+                        let node = &host.name;
+                        let data = &held.data;
                         world.steps.print(format!("{node} has {name}: {data}"));
                     }
                 }
@@ -560,7 +562,8 @@ impl Runner {
             ["network-rm", name] => drop(client.remove_network(name).await),
             ["connect", network, name] => drop(client.connect(network, name).await),
             ["disconnect", options @ .., network, name] => {
-                let (id, force) = (self.id_of(name), *options == ["-f"]);
+                let id = self.id_of(name);
+                let force = *options == ["-f"];
                 client.disconnect(network, name, &id, force).await;
             }
             ["volume-create", name] => drop(client.create_volume(name).await),

@@ -50,7 +50,8 @@ impl Runner {
 
     /// Performs `rollout NAME`: prints the progress and the outcome of the latest rollout.
     pub(super) async fn follow(&self, name: &str) {
-        let (id, mut shown) = (self.id_of(LATEST_ROLLOUT), RolloutStatus::default());
+        let id = self.id_of(LATEST_ROLLOUT);
+        let mut shown = RolloutStatus::default();
         let report = |status: &RolloutStatus| {
             if let Some(error) = status.error.as_ref().filter(|_| shown.error.is_none()) {
                 let reason = error.lines().next().unwrap_or_default();
@@ -76,7 +77,8 @@ impl Runner {
         let id = self.id_of(LATEST_ROLLOUT);
         let response = self.get(&format!("{name}/rollouts/{id}")).await;
         let body = String::from_utf8_lossy(response.body().unwrap_or_default());
-        let (client, summary) = (&self.client.name, response.summary());
+        let client = &self.client.name;
+        let summary = response.summary();
         self.print(&format!(
             "{client}: rollout-status {name}: {summary} {body}"
         ));
@@ -85,7 +87,8 @@ impl Runner {
     /// Performs `kept-logs NAME`.
     pub(super) async fn show_kept_logs(&self, name: &str) {
         let response = self.get(&format!("{name}/logs")).await;
-        let (client, summary) = (&self.client.name, response.summary());
+        let client = &self.client.name;
+        let summary = response.summary();
         self.print(&format!("{client}: kept-logs {name}: {summary}"));
         let replaced: Vec<ReplacedContainer> =
             serde_json::from_slice(response.body().unwrap_or_default()).unwrap_or_default();

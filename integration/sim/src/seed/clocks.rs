@@ -34,7 +34,8 @@ fn set(world: &World, number: usize, error: SignedDuration) {
     if !by.is_zero() {
         skew.add(by);
         world.steps.faults.count(Effect::ClockJump);
-        let (number, seconds) = (number + 1, error.as_secs());
+        let number = number + 1;
+        let seconds = error.as_secs();
         world
             .steps
             .print(format!("the clock of manager {number} is {seconds}s ahead"));

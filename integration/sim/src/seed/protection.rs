@@ -131,10 +131,8 @@ impl Protection {
         if !until(STARTUP_TIMEOUT, || violations().is_empty()).await {
             return Err(violations().join("; "));
         }
-        let (path, off) = (
-            format!("/flotilla/v1/volumes/{VOLUME}/protect"),
-            json!({"replica": "off"}),
-        );
+        let path = format!("/flotilla/v1/volumes/{VOLUME}/protect");
+        let off = json!({"replica": "off"});
         expect(&self.client.send(Method::POST, &path, off).await, 200)
     }
 

@@ -80,7 +80,8 @@ impl Steady {
 
     /// Starts plain containers and services, and protects them once all run.
     async fn deploy(&mut self) -> Result<Vec<Instance>, String> {
-        let (client, world) = (&self.client, &self.client.world);
+        let client = &self.client;
+        let world = &self.client.world;
         until_complete(world).await?;
         let networks = Vec::from_iter(self.has_overlay.then(|| NETWORKS[0].to_owned()));
         let plain = |name: &str| ContainerOptions {
@@ -209,7 +210,8 @@ impl Steady {
     async fn degrade(&mut self, condition: Condition) -> Option<Effect> {
         let world = Arc::clone(&self.client.world);
         let count = [1, usize::MAX][self.below(2)];
-        let (managers, hosts) = (world.all_managers(), self.some_hosts(count));
+        let managers = world.all_managers();
+        let hosts = self.some_hosts(count);
         let effect = condition.effect()?;
         let times = || world.steps.faults.times(effect);
         let before = times();

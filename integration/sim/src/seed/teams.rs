@@ -69,7 +69,8 @@ impl Teams {
 
     /// If all attempts fail, the team's deployer gets only refusals.
     async fn create_team(&self, name: &str, (cpus, memory_bytes): (f64, u64)) {
-        let (admin, world) = (&self.admin, &self.admin.world);
+        let admin = &self.admin;
+        let world = &self.admin.world;
         let body = json!({
             "Name": name,
             "NanoCPUs": nanos(cpus),

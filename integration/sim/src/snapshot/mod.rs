@@ -31,8 +31,10 @@ static DISK_CHECK_IMAGE: LazyLock<String> = LazyLock::new(|| SwitchImage::header
 impl World {
     /// Returns the violations of a settled cluster.
     pub(super) fn violations(&self) -> Vec<String> {
-        let (history, placements) = (self.history(), self.placements());
-        let (contents, seen) = (self.contents(), self.seen());
+        let history = self.history();
+        let placements = self.placements();
+        let contents = self.contents();
+        let seen = self.seen();
         let mut violations = checker::check(&history, &placements, &contents);
         violations.extend(checker::check_held_resources(&placements, &contents));
         violations.extend(checker::rescheduling::check(&history, &contents));

@@ -182,7 +182,8 @@ impl World {
         let machine = candidates.find(|machine| machine.serves())?;
         let mut caller = flotilla_model::Caller::local();
         if let Some(team) = client.strip_prefix(CLIENT_PREFIX) {
-            (caller.role, caller.team) = (flotilla_model::ClientRole::Deployer, team.parse().ok());
+            caller.role = flotilla_model::ClientRole::Deployer;
+            caller.team = team.parse().ok();
         }
         machine.connect(|there, server| {
             flotilla_proxy::serve_one(

@@ -96,7 +96,9 @@ impl World {
             ..
         }) = &lock(&self.machines[number].state).server
         {
-            let (manager, fleet, tasks) = (Arc::clone(manager), Arc::clone(fleet), tasks.clone());
+            let manager = Arc::clone(manager);
+            let fleet = Arc::clone(fleet);
+            let tasks = tasks.clone();
             process.spawn(async move {
                 manager.start_monitoring();
                 Alerter::start(manager, fleet, None, webhook, &tasks);

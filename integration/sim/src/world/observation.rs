@@ -16,7 +16,8 @@ use crate::{snapshot, state_diff};
 impl World {
     /// Prints the changes since the last observed state and checks the safety invariants.
     pub(super) fn observe(&self, store: &Store<Cluster>) {
-        let (applied, now) = (store.applied(), &store.view());
+        let applied = store.applied();
+        let now = &store.view();
         let before = {
             let mut state = self.lock();
             // Another manager may already have applied this index.
@@ -110,7 +111,8 @@ impl World {
     /// Returns whether the state ever referred to this instance, and whether its removal was acknowledged.
     pub(crate) fn was_tracked_and_removed(&self, volume: &VolumeKey) -> (bool, bool) {
         let state = self.lock();
-        let (tracked, removed) = (&state.tracked, &state.removed);
+        let tracked = &state.tracked;
+        let removed = &state.removed;
         (tracked.contains(volume), removed.contains(volume))
     }
 

@@ -23,12 +23,15 @@ impl World {
 
     /// Stops a manager that is serving, and waits until it has ended. It then starts again at once.
     pub(crate) async fn restart_gracefully(self: &Arc<Self>, number: usize) {
-        let (name, member) = (self.name_of(number), self.member(number));
+        let name = self.name_of(number);
+        let member = self.member(number);
         let incarnation = {
             let state = lock(&self.machines[number].state);
             let Some(server) = &state.server else { return };
-            let (assembly, proxy) = (server.assembly.clone(), Arc::clone(&server.proxy));
-            let (world, incarnation) = (Arc::clone(self), Arc::clone(&server.incarnation));
+            let assembly = server.assembly.clone();
+            let proxy = Arc::clone(&server.proxy);
+            let world = Arc::clone(self);
+            let incarnation = Arc::clone(&server.incarnation);
             server.process.spawn(async move {
                 let step_down = async {
                     let store = world.store_of(member);

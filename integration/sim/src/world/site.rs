@@ -22,7 +22,9 @@ impl World {
         }
         let from: Vec<_> = managers.iter().map(|one| self.name_of(*one)).collect();
         let to: Vec<_> = hosts.iter().map(|host| host.name.as_str()).collect();
-        let (from, to, what) = (from.join(", "), to.join(", "), condition.describe());
+        let from = from.join(", ");
+        let to = to.join(", ");
+        let what = condition.describe();
         self.steps
             .print(format!("the network from {from} to {to} {what}"));
     }

@@ -59,7 +59,8 @@ impl World {
         let (store, stepper) = opened.map_err(|error| ManagerError::Refused(error.to_string()))?;
         lock(&machine.state).store = Some(store.clone());
         self.observe(&store);
-        let (world, current) = (Arc::clone(self), Arc::clone(incarnation));
+        let world = Arc::clone(self);
+        let current = Arc::clone(incarnation);
         let driven = store.clone();
         process.spawn(async move { world.drive(number, driven, stepper, current).await });
         // The first manager bootstraps the cluster, and the others wait for its state.

@@ -28,14 +28,13 @@ impl World {
             while !machine.can_start() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            let (incarnation, process) = (
-                Arc::<Incarnation>::default(),
-                Process::with_skew(self.skew(number)),
-            );
+            let incarnation = Arc::<Incarnation>::default();
+            let process = Process::with_skew(self.skew(number));
             self.steps.register(number, &incarnation);
             self.prepare(number, &incarnation);
             let world = Arc::clone(self);
-            let (current, inner) = (Arc::clone(&incarnation), process.clone());
+            let current = Arc::clone(&incarnation);
+            let inner = process.clone();
             process.spawn(async move {
                 if let Err(reason) = world.run_manager(number, &current, inner).await
                     && !current.is_over()
@@ -73,7 +72,8 @@ impl World {
         let mut state = lock(&machine.state);
         state.incarnation = Arc::clone(incarnation);
         if std::mem::take(&mut state.is_retired) {
-            (state.file, state.is_reused) = (None, true);
+            state.file = None;
+            state.is_reused = true;
             self.steps.faults.count(Effect::ReplacedManager);
             *lock(&machine.member) = ManagerId::from_bytes(clock::random_bytes());
             self.steps

@@ -15,10 +15,8 @@ use super::{TIMEOUT, contains};
 
 pub(super) fn in_order(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
-    let (manager, connect) = (
-        &cluster.manager.unix(),
-        Connect::start(cluster.docker(), &[])?,
-    );
+    let manager = &cluster.manager.unix();
+    let connect = Connect::start(cluster.docker(), &[])?;
     let run = |name: &str, node: &str| {
         cluster.ok(&format!(
             "run -d --name {name} -m 200m -e constraint:node=={node} busybox sleep 600"

@@ -25,7 +25,8 @@ networks:
 "#;
 
 pub(super) fn after_a_drain(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (swarm(lab)?, lab.host(2));
+    let cluster = swarm(lab)?;
+    let host = lab.host(2);
     let images = host.docker(&["images", "-aq"])?;
     cluster.wait_until_measured()?;
     start_services(&cluster)?;
@@ -84,7 +85,8 @@ pub(super) fn after_a_drain(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn by_force(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (swarm(lab)?, lab.host(2));
+    let cluster = swarm(lab)?;
+    let host = lab.host(2);
     start_services(&cluster)?;
     let _project = start_project(&cluster, "shop")?;
     let removed = cluster.flotilla("node rm --force host3")?;
@@ -120,7 +122,8 @@ pub(super) fn by_force(lab: &Lab) -> Result<()> {
 
 /// Follows the advice for a node that was removed while its engine hung.
 pub(super) fn after_a_return(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (swarm(lab)?, lab.host(1));
+    let cluster = swarm(lab)?;
+    let host = lab.host(1);
     start_services(&cluster)?;
     // It ignores SIGTERM, so its stop takes longer than `node add` waits.
     cluster.ok("service create -d --no-resolve-image --name slow --mode global --network front busybox sleep 600")?;
@@ -141,16 +144,15 @@ pub(super) fn after_a_return(lab: &Lab) -> Result<()> {
 
 pub(super) fn of_projects(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
-    let (shop, _blog) = (
-        start_project(&cluster, "shop")?,
-        start_project(&cluster, "blog")?,
-    );
+    let shop = start_project(&cluster, "shop")?;
+    let _blog = start_project(&cluster, "blog")?;
     let list = |project: &str| {
         cluster
             .flotilla(&format!("files ls -q --project {project}"))?
             .ok()
     };
-    let (own, others) = (list("Shop")?, list("blog")?);
+    let own = list("Shop")?;
+    let others = list("blog")?;
     ensure!(!own.is_empty() && !others.is_empty() && own.lines().all(|it| !others.contains(it)));
     cluster.flotilla("files rm --project shop")?.error_text()?;
     ensure!(list("shop")? == own, "data in use was removed");

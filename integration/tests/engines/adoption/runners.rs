@@ -19,7 +19,8 @@ pub(super) fn buildbot(lab: &Lab) -> Result<()> {
 }
 
 fn run(lab: &Lab, script: &str, runner: &Path) -> Result<()> {
-    let (cluster, home) = (Cluster::over(lab)?, tempfile::tempdir()?);
+    let cluster = Cluster::over(lab)?;
+    let home = tempfile::tempdir()?;
     let docker = cluster.docker().clone().timeout(TIMEOUT * 4);
     let mut bash = Command::new("bash");
     docker.point(&mut bash)?;

@@ -84,7 +84,8 @@ fn much_refused_early(lab: &Lab) -> Result<()> {
     let big = dir.path().join("big");
     std::fs::write(&big, noise(UPLOAD_BYTES))?;
     std::fs::write(dir.path().join("Dockerfile"), "FROM busybox\n")?;
-    let (big, context) = (big.display(), dir.path().display());
+    let big = big.display();
+    let context = dir.path().display();
     for (rounds, line, expected) in [
         (
             20,

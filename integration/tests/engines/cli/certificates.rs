@@ -192,7 +192,8 @@ fn without(lab: &Lab) -> Result<()> {
 }
 
 fn own_files(lab: &Lab) -> Result<()> {
-    let (server, client) = (TempDir::new()?, TempDir::new()?);
+    let server = TempDir::new()?;
+    let client = TempDir::new()?;
     let names = [lab.gateway()];
     let authority = Authority::new()?;
     authority.write_server(server.path(), &[&names[0]])?;

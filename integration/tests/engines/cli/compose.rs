@@ -755,7 +755,8 @@ fn on_several(lab: &Lab) -> Result<()> {
     with_images(lab)?;
     let cluster = Cluster::over(lab)?;
     let project = Project::new(&cluster, "monitoring", MONITORING)?;
-    let (one, other) = (lab.host(0), lab.host(1));
+    let one = lab.host(0);
+    let other = lab.host(1);
     for host in [one, other] {
         at(&project, &host.tcp(), "up -d")?;
     }

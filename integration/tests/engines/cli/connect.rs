@@ -61,7 +61,8 @@ fn streams(lab: &Lab) -> Result<()> {
 
 fn contexts(lab: &Lab) -> Result<()> {
     let cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
-    let (docker, manager) = (cluster.docker(), cluster.manager.unix());
+    let docker = cluster.docker();
+    let manager = cluster.manager.unix();
     let refuses = |arguments: &[&str], expected| {
         let mut command = Command::new(flotilla::binary()?);
         docker.point(

@@ -276,7 +276,8 @@ fn copy(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     cluster.ok("run -d --name=it busybox sleep 600")?;
     let dir = tempfile::tempdir()?;
-    let (there, back) = (dir.path().join("there"), dir.path().join("back"));
+    let there = dir.path().join("there");
+    let back = dir.path().join("back");
     std::fs::create_dir_all(there.join("deep"))?;
     let bytes = crate::cli::noise(3 << 20);
     std::fs::write(there.join("big"), &bytes)?;

@@ -41,7 +41,8 @@ fn curl(cluster: &Cluster, arguments: &str) -> Result<String> {
 /// Builds through a gRPC connection to `endpoint`, with a context that is larger than the flow-control windows.
 fn builds(cluster: &Cluster, endpoint: &str) -> Result<()> {
     let dir = TempDir::new()?;
-    let (context, out) = (dir.path().join("context"), dir.path().join("out"));
+    let context = dir.path().join("context");
+    let out = dir.path().join("out");
     let data = noise(6 << 20);
     fs::create_dir(&context)?;
     fs::write(context.join("data"), &data)?;

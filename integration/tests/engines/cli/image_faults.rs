@@ -370,7 +370,8 @@ pub(crate) fn killed_at<T: Send>(
         .iter()
         .enumerate()
         .map(|(index, host)| {
-            let (once, may_die) = (Arc::clone(&once), may_die.contains(&index));
+            let once = Arc::clone(&once);
+            let may_die = may_die.contains(&index);
             let watcher: Watcher = Arc::new(move |moment, sent: &str| {
                 if may_die && moment == at && is_about(sent, request) {
                     let taken = once.lock().expect("no panic").take();

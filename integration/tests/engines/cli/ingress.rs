@@ -146,7 +146,8 @@ fn of_a_node(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let port = free_port()?;
     for host in lab.hosts() {
-        let (name, address) = (host.name(), host.address());
+        let name = host.name();
+        let address = host.address();
         cluster.ok(&format!(
             "run -d --name=on-{name} -p {address}:{port}:80 --hostname={name} {HOSTNAME_SERVER}"
         ))?;
@@ -486,7 +487,8 @@ fn cut(lab: &Lab) -> Result<()> {
     let port = free_port()?;
     let cluster = three(lab, port)?;
     let host = lab.host(1);
-    let (logged, started) = (cluster.manager.log().len(), Instant::now());
+    let logged = cluster.manager.log().len();
+    let started = Instant::now();
     host.cut()?;
     // Before the loss is detected, connections skip the container on that node. Afterwards it is left out.
     for _ in 0..24 {
@@ -656,7 +658,8 @@ services:
 
 /// A manager that runs on host 1 itself, for the engines of host 1 and 2.
 fn beside(lab: &Lab) -> Result<()> {
-    let (here, there) = (lab.host(0), lab.host(1));
+    let here = lab.host(0);
+    let there = lab.host(1);
     let manager = integration::flotilla::Flotilla::start_beside(here, &[here.unix(), there.tcp()])?;
     let cluster = Cluster::behind(manager, 2)?;
     let port = 8080;

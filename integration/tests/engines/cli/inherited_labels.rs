@@ -24,10 +24,8 @@ fn of_an_image(lab: &Lab) -> Result<()> {
         ("switch", &*id.repeat(2)),
         ("nothing", "1"),
     ] {
-        let (label, image) = (
-            format!("LABEL com.flotilla.{name}={value}"),
-            format!("{name}:1"),
-        );
+        let label = format!("LABEL com.flotilla.{name}={value}");
+        let image = format!("{name}:1");
         host.docker(&["commit", "-c", &label, "base", &image])?;
         cluster.wait_for_output(
             &format!("images --format {{{{.Tag}}}} {name}"),

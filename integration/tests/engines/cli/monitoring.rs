@@ -67,7 +67,8 @@ fn tags(host: &Host) -> Result<String> {
 fn full_disk(_: &Lab) -> Result<()> {
     let lab = Lab::start(&Spec::hosts(3))?;
     lab.each(shrink_disk)?;
-    let (small, webhook) = (lab.host(0), Webhook::start("127.0.0.1")?);
+    let small = lab.host(0);
+    let webhook = Webhook::start("127.0.0.1")?;
     let name = small.name();
     images::create(small, "own", 1 << 20)?;
     let settings = format!(
@@ -194,11 +195,10 @@ fn log_limits(_: &Lab) -> Result<()> {
 }
 
 fn alertmanager(lab: &Lab) -> Result<()> {
-    let (dir, address) = (
-        tempfile::tempdir()?,
-        TcpListener::bind("127.0.0.1:0")?.local_addr()?,
-    );
-    let (settings, log) = (dir.path().join("settings.yml"), dir.path().join("log"));
+    let dir = tempfile::tempdir()?;
+    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let settings = dir.path().join("settings.yml");
+    let log = dir.path().join("log");
     std::fs::write(
         &settings,
         "{route: {receiver: none}, receivers: [{name: none}]}",
@@ -245,11 +245,9 @@ fn alertmanager(lab: &Lab) -> Result<()> {
 
 /// Some of these must last for a minute. Others need a clock that jumps by a year.
 fn lasting_conditions(lab: &Lab) -> Result<()> {
-    let (webhook, clock, dir) = (
-        Webhook::start("127.0.0.1")?,
-        Clock::new()?,
-        tempfile::tempdir()?,
-    );
+    let webhook = Webhook::start("127.0.0.1")?;
+    let clock = Clock::new()?;
+    let dir = tempfile::tempdir()?;
     let mut cluster = Cluster::of(&lab.endpoints()[..2], &["--alert-webhook", &webhook.url()])?;
     cluster.manager.stop()?;
     cluster.manager.follow(clock.clone());

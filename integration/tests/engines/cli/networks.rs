@@ -162,10 +162,8 @@ fn bad(lab: &Lab) -> Result<()> {
             "/networks/create",
             body.as_bytes(),
         )?;
-        let (actual, reference) = (
-            (actual.status, actual.text()),
-            (reference.status, reference.text()),
-        );
+        let actual = (actual.status, actual.text());
+        let reference = (reference.status, reference.text());
         ensure!(
             actual.0 >= 400 && actual.0 == reference.0 && actual.1.trim() == reference.1.trim(),
             "{body}: {actual:?}, an engine: {reference:?}"

@@ -99,10 +99,8 @@ fn configuration(lab: &Lab) -> Result<()> {
     symlink("run ä", conf.join("link"))?;
     symlink("../key.txt", conf.join("outside"))?;
     up(&project)?;
-    let (web, api) = (
-        "exec files-web-1 cat /conf/link /etc/group",
-        "exec files-api-1 cat /run/secrets/key /settings",
-    );
+    let web = "exec files-web-1 cat /conf/link /etc/group";
+    let api = "exec files-api-1 cat /run/secrets/key /settings";
     cluster.assert_output(web, "one#1")?;
     cluster.assert_output(api, "opensesame!")?;
     cluster.assert_output(
@@ -187,7 +185,8 @@ fn data(lab: &Lab) -> Result<()> {
         project.write(path, "3")?;
     }
     project.is_up_to_date()?;
-    let (node, dir) = (project.node()?, project.dir().display());
+    let node = project.node()?;
+    let dir = project.dir().display();
     contains(
         &cluster
             .flotilla(&format!("files rm {dir}/data"))?
@@ -253,7 +252,8 @@ fn on_a_node(lab: &Lab) -> Result<()> {
     ];
     let project = Project::new(&cluster, "there", &compose_file(&services, ""))?;
     project.write("site/page", "client")?;
-    let (host, dir) = (lab.host(2), project.dir().display());
+    let host = lab.host(2);
+    let dir = project.dir().display();
     shell(
         host,
         &format!("mkdir -p {dir}/site && printf node >{dir}/site/page"),
@@ -398,7 +398,8 @@ fn collection(lab: &Lab) -> Result<()> {
     for name in ["used", "unused", "secret", "written"] {
         project.write(name, name)?;
     }
-    let (host, dir) = (lab.host(0), project.dir().display());
+    let host = lab.host(0);
+    let dir = project.dir().display();
     let there = format!("-e constraint:node=={}", host.name());
     cluster.ok(&format!(
         "create --name=it {there} -v {dir}/used:/u:ro busybox cat /u"

@@ -41,11 +41,13 @@ fn links(lab: &Lab) -> Result<()> {
 
 fn proxy(lab: &Lab) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (files, authority) = (dir.path(), lab.authority());
+    let files = dir.path();
+    let authority = lab.authority();
     authority.write_server(&files.join("manager"), &["127.0.0.1"])?;
     authority.write_client(&files.join("proxy"))?;
     authority.write_client(&files.join("other"))?;
-    let (files, address) = (files.to_string_lossy(), free_address("127.0.0.1")?);
+    let files = files.to_string_lossy();
+    let address = free_address("127.0.0.1")?;
     let settings = [
         "--dashboard",
         &address,
@@ -63,7 +65,8 @@ fn free_address(ip: &str) -> Result<String> {
 
 /// Runs a program against a manager with these settings.
 fn run(lab: &Lab, settings: &[&str], program: &str, arguments: &[&str]) -> Result<()> {
-    let (modules, temporary) = (install::browser()?, tempfile::tempdir()?);
+    let modules = install::browser()?;
+    let temporary = tempfile::tempdir()?;
     let mut cluster = Cluster::of(&lab.endpoints(), settings)?;
     let mut node = Command::new("node")
         .arg(

@@ -30,13 +30,15 @@ networks:
 ";
 
 pub(crate) fn setting(lab: &Lab) -> Result<()> {
-    let (first, hidden) = (lab.host(0), lab.host(2));
+    let first = lab.host(0);
+    let hidden = lab.host(2);
     let _nat = lab.behind_nat(hidden)?;
     with_cluster(lab, Cluster::over(lab)?, |cluster| {
         cluster.flotilla("settings encryption=on")?.ok()?;
         let capture = lab.capture()?;
         for (host, port) in [(lab.host(1), 7002), (hidden, 7003)] {
-            let (name, node) = (format!("echo{port}"), host.name());
+            let name = format!("echo{port}");
+            let node = host.name();
             service(
                 cluster,
                 &name,
@@ -122,7 +124,8 @@ pub(crate) fn stack(lab: &Lab) -> Result<()> {
 
 fn tasks_reach_each_other(lab: &Lab) -> Result<()> {
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
-        let (from, to) = (lab.host(from), lab.host(to));
+        let from = lab.host(from);
+        let to = lab.host(to);
         let format = "{{.NetworkSettings.Networks.shop_default.IPAddress}}";
         let address = to.docker(&["inspect", "-f", format, &task(to, "shop_web")?])?;
         let request = format!("--connect-timeout 2 {address}/seen?{MARKER}");

@@ -65,7 +65,9 @@ pub(crate) fn features(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn keys(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (first, second, capture) = (lab.host(0), lab.host(1), lab.capture()?);
+    let first = lab.host(0);
+    let second = lab.host(1);
+    let capture = lab.capture()?;
     let (here, there) = pair(lab, cluster)?;
     let third = member(cluster, lab.host(2), "ov", "third")?;
     assert_source_is_checked(&there, &here, &third.address)?;
@@ -110,17 +112,16 @@ pub(crate) fn keys(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
 pub(crate) fn bad_paths(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let path = Traffic::between(&[lab.host(0).ip()], &[lab.host(1).ip()]);
-    let (_segmentation, capture) = (lab.segment()?, lab.capture()?);
+    let _segmentation = lab.segment()?;
+    let capture = lab.capture()?;
     let narrow = lab.limit_mtu(&path, 1360)?;
     let (here, there) = pair(lab, cluster)?;
     large_echo(&here.network.run(|| echo_connection(&there.address, 7))?)?;
     narrow.end()?;
 
     let blocked = lab.block_udp(&path, 4794)?;
-    let (sender, receiver) = (
-        here.network.run(|| udp_socket(0))?,
-        there.network.run(|| udp_socket(7))?,
-    );
+    let sender = here.network.run(|| udp_socket(0))?;
+    let receiver = there.network.run(|| udp_socket(7))?;
     let send = || {
         Ok(sender
             .send_to(MARKER.as_bytes(), (there.address.as_str(), 7))
@@ -155,7 +156,8 @@ fn pair(lab: &Lab, cluster: &Cluster) -> Result<(Member, Member)> {
 
 /// Fails if a datagram arrives with the source address `foreign`, which belongs to another node.
 fn assert_source_is_checked(from: &Member, to: &Member, foreign: &str) -> Result<()> {
-    let (server, target) = (to.network.run(|| udp_socket(9))?, (to.address.as_str(), 9));
+    let server = to.network.run(|| udp_socket(9))?;
+    let target = (to.address.as_str(), 9);
     from.network.run(|| {
         let added = Command::new("ip")
             .args(["address", "add", foreign, "dev", "lo"])

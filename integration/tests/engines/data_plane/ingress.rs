@@ -17,8 +17,10 @@ use crate::data_plane::workloads::{ECHO, service, task};
 use crate::data_plane::{TIMEOUT, with_cluster};
 
 pub(crate) fn protocols(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (dir, client) = (tempfile::tempdir()?, lab.gateway());
-    let (dir, shown) = (dir.path(), dir.path().display());
+    let dir = tempfile::tempdir()?;
+    let client = lab.gateway();
+    let dir = dir.path();
+    let shown = dir.display();
     lab.authority().write_server(dir, &[&client, "tls.test"])?;
     cluster.manager.stop()?;
     cluster.manager.trust(dir.join("ca.pem"));
@@ -95,7 +97,9 @@ pub(crate) fn protocols(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn lifecycle(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (first, second, third) = (lab.host(0), lab.host(1), lab.host(2));
+    let first = lab.host(0);
+    let second = lab.host(1);
+    let third = lab.host(2);
     let occupant =
         ClientNetwork::of_host(second)?.run(|| Ok(TcpListener::bind("0.0.0.0:8080")?))?;
     service(

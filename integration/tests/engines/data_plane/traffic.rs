@@ -37,7 +37,8 @@ pub(crate) fn echo(stream: &mut TcpStream) -> Result<()> {
 /// Sends 2 MB to an echo server and compares what returns.
 pub(crate) fn large_echo(mut stream: &TcpStream) -> Result<()> {
     let sent = MARKER.repeat(100_000);
-    let (sent, mut received) = (sent.as_bytes(), vec![0; sent.len()]);
+    let sent = sent.as_bytes();
+    let mut received = vec![0; sent.len()];
     stream.set_write_timeout(Some(TIMEOUT))?;
     thread::scope(|scope| {
         // A failed write also fails the read.
@@ -58,7 +59,8 @@ pub(crate) fn udp_socket(port: u16) -> Result<UdpSocket> {
 
 /// Waits until a datagram to this address reaches port 7 in `backend`, and the reply returns.
 pub(crate) fn udp_echo(address: &str, port: u16, backend: &ClientNetwork) -> Result<()> {
-    let (client, server) = (udp_socket(0)?, backend.run(|| udp_socket(7))?);
+    let client = udp_socket(0)?;
+    let server = backend.run(|| udp_socket(7))?;
     client.connect((address, port))?;
     wait::until_true(
         &format!("a UDP echo from {address}:{port}"),

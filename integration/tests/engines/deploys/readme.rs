@@ -56,7 +56,8 @@ struct Developer<'a> {
 
 pub(super) fn example(lab: &Lab) -> Result<()> {
     lab.each(protection::postgres_image)?;
-    let (certificates, files) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let certificates = tempfile::tempdir()?;
+    let files = tempfile::tempdir()?;
     let (cluster, ca) = super::routes::cluster_with_ca(lab, certificates.path())?;
     let connect = Connect::start(cluster.docker(), &[])?;
     let developer = Developer::new(

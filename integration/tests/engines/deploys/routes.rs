@@ -28,7 +28,8 @@ pub(super) fn cluster_with_ca(lab: &Lab, dir: &Path) -> Result<(Cluster, Pebble)
 
 /// Without swarm mode, a built image gets a certificate, and shares port 80 with another container.
 pub(super) fn https(lab: &Lab) -> Result<()> {
-    let (dir, manager) = (tempfile::tempdir()?, lab.gateway());
+    let dir = tempfile::tempdir()?;
+    let manager = lab.gateway();
     let (cluster, ca) = cluster_with_ca(lab, dir.path())?;
     let overrides = format!(
         "services: {{web: {{image: !reset null, expose: !reset [], build: ., labels: {{com.flotilla.tls: 'acme:{}'}}}}}}",

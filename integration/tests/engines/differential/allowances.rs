@@ -150,8 +150,8 @@ pub(crate) fn without(body: &[u8], member: &str) -> Vec<u8> {
     let mut from = 0;
     while let Some(at) = text[from..].find(&key).map(|at| at + from) {
         let value = at + key.len();
-        let end = value + value_length(&text[value..]);
-        let (mut start, mut end) = (at, end);
+        let mut end = value + value_length(&text[value..]);
+        let mut start = at;
         if text[..start].ends_with(',') {
             start -= 1;
         } else if text[end..].starts_with(',') {
@@ -165,7 +165,9 @@ pub(crate) fn without(body: &[u8], member: &str) -> Vec<u8> {
 
 /// Returns the length of the JSON value at the beginning of this text.
 fn value_length(text: &str) -> usize {
-    let (mut depth, mut quoted, mut escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut quoted = false;
+    let mut escaped = false;
     for (at, byte) in text.bytes().enumerate() {
         if quoted {
             match byte {

@@ -641,7 +641,8 @@ fn clean(engine: &str, name: &str) -> Result<()> {
         .into_iter()
         .flatten()
     {
-        let (id, names) = (&container["Id"], container["Names"].to_string());
+        let id = &container["Id"];
+        let names = container["Names"].to_string();
         if !names.contains("\"/other\"") {
             wire::call(
                 engine,

@@ -58,7 +58,8 @@ impl Verdict {
         self.compared += 1;
         let mut first = None;
         for reference in reference {
-            let (mut one, mut other) = (actual.clone(), reference.clone());
+            let mut one = actual.clone();
+            let mut other = reference.clone();
             let needed = level(test_request, &mut one, &mut other);
             match difference(&one, &other) {
                 None => {

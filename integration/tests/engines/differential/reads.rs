@@ -283,7 +283,8 @@ const ONCE: &[&str] = &[
 ];
 
 pub(crate) fn agree(lab: &Lab) -> Result<()> {
-    let (host, engine) = (lab.host(0), lab.host(0).tcp());
+    let host = lab.host(0);
+    let engine = lab.host(0).tcp();
     let started =
         integration::http::get(&engine, "/info", wire::TIMEOUT)?.json()?["SystemTime"].clone();
     for line in [
@@ -329,7 +330,8 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
     })?;
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let up = inspect("/containers/up/json")?;
-    let (id, image) = (text(&up["Id"]), text(&up["Image"]));
+    let id = text(&up["Id"]);
+    let image = text(&up["Image"]);
     let net = text(&inspect("/networks/net")?["Id"]);
     let now = text(&inspect("/info")?["SystemTime"]);
     let words = [
@@ -347,7 +349,8 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
     // The manager learns of the containers through events, a moment later.
     let lists = |endpoint: &str| wire::call(endpoint, "GET", "/containers/json?all=1", b"")?.json();
     integration::wait::until_true("the cluster to know all containers", wire::TIMEOUT, || {
-        let (actual, reference) = (lists(&cluster.manager.tcp())?, lists(&engine)?);
+        let actual = lists(&cluster.manager.tcp())?;
+        let reference = lists(&engine)?;
         Ok(actual.as_array().map(Vec::len) == reference.as_array().map(Vec::len))
     })?;
     let mut verdict = Verdict::default();

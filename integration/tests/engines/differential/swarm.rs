@@ -179,7 +179,8 @@ pub(crate) fn agrees(lab: &Lab) -> Result<()> {
     });
     engine.run(&["swarm", "leave", "--force"])?.ok()?;
     let reference = reference.map_err(|_| anyhow!("the script panicked"))?;
-    let (reference, actual) = (reference.context("real swarm")?, actual.context("cluster")?);
+    let reference = reference.context("real swarm")?;
+    let actual = actual.context("cluster")?;
     let differences: Vec<_> = steps
         .iter()
         .zip(actual.iter().zip(&reference))

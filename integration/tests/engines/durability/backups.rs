@@ -136,7 +136,8 @@ impl<'a> Backups<'a> {
     }
 
     fn restore(&self, client: &Client, workload: &Workload, id: &str, time: f64) -> Result<()> {
-        let (name, target) = (workload.database.name, self.outside.dir().join("restored"));
+        let name = workload.database.name;
+        let target = self.outside.dir().join("restored");
         let check = |docker: &Docker, volume: &str| {
             let rows = workload
                 .database

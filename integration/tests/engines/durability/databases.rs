@@ -138,7 +138,8 @@ impl Database {
             "only {archived} rows of the archive are intact"
         );
         let total: u64 = lines.next().context("no total")?.parse()?;
-        let (mut runs, mut sum) = (Vec::new(), 0);
+        let mut runs = Vec::new();
+        let mut sum = 0;
         for line in lines {
             let numbers = line.split(['|', '\t']).map(str::parse);
             let [session, first, last, intact] = numbers.collect::<Result<Vec<u64>, _>>()?[..]

@@ -149,7 +149,8 @@ fn reboot(scene: &mut Scene<'_>, hosts: &[usize]) -> Result<()> {
 
 /// A change that the managers have just acknowledged must survive too.
 fn reboot_managers(scene: &mut Scene<'_>, target: Target, managers: &[usize]) -> Result<()> {
-    let (client, name) = (scene.cluster.client(), target.database().name);
+    let client = scene.cluster.client();
+    let name = target.database().name;
     let keep = format!("last={}", 10_000 + scene.backups.checked.len());
     client.flotilla(&format!("volume protect {name} --backup-keep {keep}"))?;
     scene.cluster.cut_power_of_managers(managers)?;
@@ -242,8 +243,10 @@ fn lose_primary_of_stale_copy(scene: &mut Scene<'_>, target: Target) -> Result<(
 
 /// Takes all free space of a host's disk, and whatever becomes free during `duration`. Returns the file that holds it.
 fn keep_full(host: &Host, duration: Duration) -> Result<PathBuf> {
-    let (path, started) = (host.data()?.join("ballast"), Instant::now());
-    let (file, mut length) = (File::create(&path)?, 0);
+    let path = host.data()?.join("ballast");
+    let started = Instant::now();
+    let file = File::create(&path)?;
+    let mut length = 0;
     while started.elapsed() < duration {
         for size in [64 << 20, 1 << 20, 4096] {
             while fallocate(&file, FallocateFlags::empty(), length, size).is_ok() {
@@ -261,10 +264,8 @@ fn keep_full(host: &Host, duration: Duration) -> Result<PathBuf> {
 }
 
 fn move_to_damaged_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
-    let (standby, name) = (
-        scene.cluster.lab.host(target.standby),
-        target.database().name,
-    );
+    let standby = scene.cluster.lab.host(target.standby);
+    let name = target.database().name;
     // A move refuses to replace the superseded volume of an earlier failover.
     if standby
         .docker(&["volume", "ls", "-q"])?
@@ -284,7 +285,8 @@ fn move_to_damaged_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
 
 /// Damage is found only by the next scrub, so this asks for one.
 fn fail_over_to_repaired_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
-    let (client, database) = (scene.cluster.client(), target.database());
+    let client = scene.cluster.client();
+    let database = target.database();
     let path = damage(scene.cluster.lab.host(target.standby), "copies", database)?;
     client.flotilla(&format!(
         "volume protect {} --backup-verify 5s",
@@ -331,7 +333,8 @@ fn damage_replica_stage(scene: &mut Scene<'_>, target: Target) -> Result<()> {
 
 /// Overwrites a sector in a keeper's copy of a database, and keeps the time of modification. Returns the file.
 fn damage(host: &Host, directory: &str, database: &Database) -> Result<PathBuf> {
-    let (name, file) = (database.name, database.archive);
+    let name = database.name;
+    let file = database.archive;
     let found = host.shell(&format!(
         "cd /var/lib/docker && ls volumes/flotilla-keeper-*/_data/{directory}/{name}/tree/{file}"
     ))?;

@@ -52,7 +52,8 @@ fn random_faults(outside: &Lab) -> Result<()> {
 fn play(scene: &mut Scene<'_>, steps: &[Step]) -> Result<()> {
     scene.start()?;
     for (step, number) in steps.iter().zip(1..) {
-        let (title, started) = (format!("fault {number}, {step}"), Instant::now());
+        let title = format!("fault {number}, {step}");
+        let started = Instant::now();
         let summary = scene.play(step).context(title.clone())?;
         println!("durability: {title}: {:.0?}; {summary}", started.elapsed());
     }
@@ -101,7 +102,8 @@ fn planted_loss(outside: &Lab) -> Result<()> {
         ..SQLITE
     };
     let lab = start_lab(1, outside)?;
-    let (host, workload) = (lab.host(0), Workload::start(&lab, &CARELESS)?);
+    let host = lab.host(0);
+    let workload = Workload::start(&lab, &CARELESS)?;
     workload.run(host.client())?;
     workload.audit()?;
     host.shell("sync --file-system /var/lib/docker")?;

@@ -76,7 +76,8 @@ impl<'a> Scene<'a> {
 
     /// Causes a fault, waits for the recovery, and checks all guarantees. Returns a summary.
     pub(super) fn play(&mut self, step: &Step) -> Result<String> {
-        let (client, name) = (self.cluster.client(), databases::ALL[step.database].name);
+        let client = self.cluster.client();
+        let name = databases::ALL[step.database].name;
         let volume = client.volume(name)?;
         let target = Target {
             database: step.database,
@@ -96,7 +97,8 @@ impl<'a> Scene<'a> {
         self.workloads.iter().try_for_each(Workload::check)?;
         recovered?;
 
-        let (mut receipts, mut notes) = (Vec::new(), Vec::new());
+        let mut receipts = Vec::new();
+        let mut notes = Vec::new();
         for backup in self.endangered.drain(..) {
             match backup.finish()? {
                 Ok(receipt) => receipts.push(receipt),
@@ -108,10 +110,8 @@ impl<'a> Scene<'a> {
         self.check_backups(step.database, &receipts)?;
         self.wait_until_healthy()?;
         for workload in &self.workloads {
-            let (name, failovers) = (
-                workload.database.name,
-                std::mem::take(&mut workload.state().ledger.failovers),
-            );
+            let name = workload.database.name;
+            let failovers = std::mem::take(&mut workload.state().ledger.failovers);
             notes.extend(failovers.iter().map(|it| {
                 format!(
                     "{name} moved and lost {} rows of {:.1} s",

@@ -90,7 +90,8 @@ impl Workload {
             client,
             ..
         } = self.database;
-        let (ip, port) = (self.address.ip(), self.address.port());
+        let ip = self.address.ip();
+        let port = self.address.port();
         let script = format!(
             "({server}) & while kill -0 $!; do nc {ip} {port} -e sh -c 'exec {client} 2>&1'; sleep 0.3; done; exit 1"
         );

@@ -24,7 +24,8 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 fn peers(lab: &Lab) -> Result<()> {
-    let (machine, host) = (lab.add_machine()?, lab.host(2));
+    let machine = lab.add_machine()?;
+    let host = lab.host(2);
     let cluster = start(lab, &machine, &lab.endpoints())?;
     cluster.ok("network create -d overlay shared")?;
     run(&cluster, "witness", lab.host(0), "--network shared")?;
@@ -42,7 +43,9 @@ fn peers(lab: &Lab) -> Result<()> {
 }
 
 fn jump_host(lab: &Lab) -> Result<()> {
-    let (machine, gate, host) = (lab.add_machine()?, lab.host(0), lab.host(2));
+    let machine = lab.add_machine()?;
+    let gate = lab.host(0);
+    let host = lab.host(2);
     lab.ssh()?.put_settings(&format!(
         "Host behind-the-gate\n  HostName {}\n  ProxyJump {}",
         host.ip(),

@@ -12,7 +12,8 @@ use super::{
 const SLEEPS: &str = "busybox sleep 6000";
 
 pub(super) fn moved(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
+    let cluster = Cluster::over(lab)?;
+    let host = lab.host(0);
     only_on(lab, &cluster, host)?;
     let kinds = [
         ("classic", "-e reschedule:on-node-failure"),

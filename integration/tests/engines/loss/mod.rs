@@ -302,7 +302,8 @@ volumes:
     notes.ok("up -d")?;
     for host in lab.hosts() {
         let has = |container| Ok::<_, anyhow::Error>(cluster.node_of(container)? == host.name());
-        let (has_shop, has_data) = (has("shop-web-1")?, has("notes-db-1")?);
+        let has_shop = has("shop-web-1")?;
+        let has_data = has("notes-db-1")?;
         host.power_off()?;
         if has_shop {
             runs_elsewhere(&cluster, "shop-web-1", host)?;

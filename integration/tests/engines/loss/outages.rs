@@ -123,7 +123,8 @@ fn only_a_power_loss_moves_work(lab: &Lab, setup: Setup, faults: Faults) -> Resu
 fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
     const GRACE: Duration = Duration::from_secs(6);
     let workload = Workload::start(lab, setup, &[&format!("--engine-grace={GRACE:?}")])?;
-    let (hung, others) = (lab.host(1), [lab.host(0), lab.host(2)]);
+    let hung = lab.host(1);
+    let others = [lab.host(0), lab.host(2)];
     workload.run_server("victim", hung, 8100)?;
     let pid = hung.docker(&["inspect", "-f", "{{.State.Pid}}", "victim"])?;
     let before = Snapshot::of(lab.hosts())?;

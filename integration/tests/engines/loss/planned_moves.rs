@@ -35,7 +35,8 @@ fn run_on(cluster: &Cluster, host: &Host, name: &str) -> Result<String> {
 pub(super) fn maintenance(lab: &Lab) -> Result<()> {
     // Two of the three hosts are off together.
     let cluster = Cluster::of(&lab.endpoints(), &["--outage-grace=1s"])?;
-    let (announced, other) = (lab.host(0), lab.host(1));
+    let announced = lab.host(0);
+    let other = lab.host(1);
     let id = run_on(&cluster, announced, "web")?;
     run_on(&cluster, other, "witness")?;
     let announce = |time| {
@@ -61,7 +62,8 @@ pub(super) fn maintenance(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn replicas(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
+    let cluster = Cluster::over(lab)?;
+    let host = lab.host(0);
     let port = free_port()?;
     // A new `web` runs before the old one stops. A `writer` has to stop first.
     // A stopping `web` changes its page, so that any request that still reaches it shows.
@@ -145,7 +147,8 @@ fn holds_during(
 }
 
 pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
+    let cluster = Cluster::over(lab)?;
+    let host = lab.host(0);
     let node = host.name();
     cluster.ok(&format!(
         "run -d --name job -e constraint:node=={node} busybox sleep 600"
@@ -190,7 +193,8 @@ pub(super) fn rebalanced(_: &Lab) -> Result<()> {
     let mut manager = Flotilla::prepared(&lab.endpoints(), &[])?;
     manager.follow(clock.clone());
     manager.start_again()?;
-    let (cluster, full) = (Cluster::behind(manager, 3)?, lab.host(0));
+    let cluster = Cluster::behind(manager, 3)?;
+    let full = lab.host(0);
     only_on(lab, &cluster, full)?;
     let run = "run -d --restart always --stop-timeout 0";
     let db = cluster.ok(&format!(

@@ -20,7 +20,8 @@ services:
 ";
 
 pub(super) fn kept(lab: &Lab) -> Result<()> {
-    let (web, kept) = ("shop-web-1", "shop-web-1.superseded");
+    let kept = "shop-web-1.superseded";
+    let web = "shop-web-1";
     let cluster = Cluster::over(lab)?;
     let shop = Project::new(&cluster, "shop", PROJECT)?;
     shop.ok("up -d")?;

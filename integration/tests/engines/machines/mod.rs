@@ -68,7 +68,8 @@ struct Tour {
 
 impl Tour {
     fn start(lab: &Lab, release: Debian) -> Result<Self> {
-        let (one, two) = (lab.add_vm(release, 1)?, lab.add_vm(release, 2)?);
+        let one = lab.add_vm(release, 1)?;
+        let two = lab.add_vm(release, 2)?;
         one.wait_until_booted()?;
         two.wait_until_booted()?;
         Ok(Self {

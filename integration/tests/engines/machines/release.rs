@@ -18,10 +18,8 @@ pub(super) fn tour(lab: &Lab) -> Result<()> {
         .into_iter()
         .collect::<Result<Vec<_>>>()?;
     servers.iter().try_for_each(|it| it.wait_until_booted())?;
-    let (docker, home) = (
-        Docker::new("unix:///unused")?.timeout(STEP_TIMEOUT),
-        tempfile::tempdir()?,
-    );
+    let docker = Docker::new("unix:///unused")?.timeout(STEP_TIMEOUT);
+    let home = tempfile::tempdir()?;
     let addresses = Vec::from_iter(servers.iter().map(|it| it.ip().to_string())).join(" ");
     let login = servers[0].login()?;
     let run = |steps: &str| {

@@ -98,7 +98,8 @@ pub(crate) fn rotation(lab: &Lab) -> Result<()> {
 pub(crate) fn old_data(lab: &Lab) -> Result<()> {
     let mut manager = Flotilla::start(&lab.endpoints()[..1], &[])?;
     let dir = tempfile::tempdir()?;
-    let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
+    let backup = dir.path().join("backup");
+    let data = dir.path().join("data");
     let docker = manager.docker()?;
     docker.run(&["swarm", "init"])?.ok()?;
     let old_key = fs::read(manager.data().join("seal-key"))?;
@@ -155,7 +156,8 @@ pub(crate) fn old_certificate(lab: &Lab) -> Result<()> {
 
 #[expect(clippy::disallowed_methods, reason = "the manager runs in real time")]
 async fn record_without_fingerprint(data: &Path, client: &str) -> Result<()> {
-    let (data, now) = (Data::open(data)?, jiff::Timestamp::now());
+    let data = Data::open(data)?;
+    let now = jiff::Timestamp::now();
     let command = Command::RecordCertificate {
         serial: Serial::from_random([1; 16]),
         name: client.parse()?,
@@ -211,7 +213,8 @@ fn sign_again(data: &Path, client: &str, out: &Path) -> Result<()> {
     let key = seal.open(b"certificate authority", &stored.sealed_key)?;
     let authority = Authority::open(stored.certificate.clone(), &key)?;
     let record = cluster.certificates().find(|it| it.name.as_str() == client);
-    let (record, request) = (record.context("no such client")?, Request::new(client)?);
+    let record = record.context("no such client")?;
+    let request = Request::new(client)?;
     let (signed, _) = authority.sign_client(
         &request.request,
         &record.name,

@@ -85,7 +85,8 @@ fn cases() -> Vec<Case> {
                     })
                 }),
                 ("a follower does not hear the leader", |round| {
-                    let (leader, follower) = (round.managers.leader()?, round.follower()?);
+                    let leader = round.managers.leader()?;
+                    let follower = round.follower()?;
                     round.cut(follower, |managers| {
                         Ok(vec![managers.block_traffic(follower, leader)?])
                     })
@@ -417,7 +418,8 @@ fn node_timeout(lab: &Lab) -> Result<()> {
 
 fn new_endpoint(lab: &Lab) -> Result<()> {
     let managers = Managers::start(lab, MANAGERS)?;
-    let (name, old) = (lab.host(0).name(), lab.host(0).tcp());
+    let name = lab.host(0).name();
+    let old = lab.host(0).tcp();
     let run =
         format!("run -d --name web --restart always -e constraint:node=={name} busybox sleep 600");
     managers.run(0, &run)?.ok()?;

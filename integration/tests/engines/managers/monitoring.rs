@@ -11,10 +11,8 @@ use crate::managers::operator::has;
 use crate::managers::{ALL, MANAGERS, others};
 
 pub(crate) fn failover(lab: &Lab) -> Result<()> {
-    let (mut managers, webhook) = (
-        Managers::start(lab, MANAGERS)?,
-        Webhook::start(&lab.gateway())?,
-    );
+    let mut managers = Managers::start(lab, MANAGERS)?;
+    let webhook = Webhook::start(&lab.gateway())?;
     let settings = format!(
         "settings sample-interval=10s alert-webhook={}",
         webhook.url()
@@ -86,10 +84,8 @@ pub(crate) fn failover(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn without_a_quorum(lab: &Lab) -> Result<()> {
-    let (mut managers, webhook) = (
-        Managers::start(lab, MANAGERS)?,
-        Webhook::start(&lab.gateway())?,
-    );
+    let mut managers = Managers::start(lab, MANAGERS)?;
+    let webhook = Webhook::start(&lab.gateway())?;
     managers
         .flotilla(0, &format!("settings alert-webhook={}", webhook.url()))?
         .ok()?;

@@ -84,7 +84,8 @@ fn with_one_leader(
     check: impl Fn(&mut Managers<'_>, usize) -> Result<()>,
 ) -> Result<()> {
     managers.until_settled()?;
-    let (before, leader) = (elections(managers), managers.leader()?);
+    let before = elections(managers);
+    let leader = managers.leader()?;
     let outcome = check(managers, leader);
     ensure!(
         elections(managers) == before,

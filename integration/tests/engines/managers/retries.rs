@@ -78,7 +78,8 @@ pub(crate) fn answers_are_lost(lab: &Lab) -> Result<()> {
 fn update(managers: &Managers<'_>, path: &str, query: &str) -> Result<String> {
     let mut object = http::get(&managers.unix(0), path, SETTLE_TIMEOUT)?.json()?;
     object["Spec"]["Labels"] = json!({"new": "yes"});
-    let (version, spec) = (&object["Version"]["Index"], &object["Spec"]);
+    let version = &object["Version"]["Index"];
+    let spec = &object["Spec"];
     Ok(format!(
         "200 POST {path}/update?version={version}{query} {spec}"
     ))
@@ -87,10 +88,8 @@ fn update(managers: &Managers<'_>, path: &str, query: &str) -> Result<String> {
 fn check_repeated(managers: &Managers<'_>, changes: &[String]) -> Result<()> {
     let leader = managers.leader()?;
     let follower = (leader + 1) % MANAGERS;
-    let (target, _cut) = (
-        managers.unix(follower),
-        managers.drop_responses(follower, leader)?,
-    );
+    let target = managers.unix(follower);
+    let _cut = managers.drop_responses(follower, leader)?;
     let replies = thread::scope(|scope| {
         let waiting = scope.spawn(|| send_all(&target, changes));
         thread::sleep(FORWARDING_DELAY);

@@ -52,7 +52,8 @@ fn migrate_with_kill(strace: &str, call: &str, nth: u32) -> Result<bool> {
     let mut manager = manager_on("3f221b0", "entries", &[])?;
     let data = manager.data();
     let old = fs::read(data.join("log.redb"))?;
-    let (directory, draft) = (data.display().to_string(), data.join("log.redb.new"));
+    let directory = data.display().to_string();
+    let draft = data.join("log.redb.new");
     let inject = format!("--inject={call}:signal=KILL:when={nth}");
     let draft_path = draft.display().to_string();
     let traced = [
@@ -164,12 +165,14 @@ pub(crate) fn encrypted_manager(_: &Lab) -> Result<()> {
 
 /// A new cluster restores a volume from a repository that version 0.3.0 wrote.
 pub(crate) fn repository(lab: &Lab) -> Result<()> {
-    let (host, path) = (lab.host(0), "srv/released-repository");
+    let host = lab.host(0);
+    let path = "srv/released-repository";
     unpack(releases::V0_3_0, "repository", &host.dir().join(path))?;
     let cluster = Cluster::of(&[host.tcp()], &[])?;
     let password = cluster.manager.data().with_file_name("password");
     fs::write(&password, "not a real password")?;
-    let (node, password) = (host.name(), password.display());
+    let node = host.name();
+    let password = password.display();
     cluster
         .flotilla(&format!(
             "volume repository {node}:/{path} --no-state --password-file {password}"

@@ -75,7 +75,8 @@ pub(super) fn secret(lab: &Lab) -> Result<()> {
          busybox sh -c 'grep -q right /run/secrets/password && exec sleep 600; sleep 1; exit 1'"
     ))?;
     runs(&cluster, "app", "2/2")?;
-    let (before, wrong) = (good(&cluster)?, tempfile::NamedTempFile::new()?);
+    let before = good(&cluster)?;
+    let wrong = tempfile::NamedTempFile::new()?;
     std::fs::write(&wrong, "wrong")?;
     cluster
         .flotilla(&format!(
@@ -93,7 +94,8 @@ pub(super) fn secret(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn interrupted(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (swarm(lab)?, lab.host(0));
+    let cluster = swarm(lab)?;
+    let host = lab.host(0);
     // `sleep` ignores SIGTERM, so its successor waits as a created container.
     cluster.ok(
         "service create -d --no-resolve-image --name app --constraint node.hostname==host1 --stop-grace-period 6s \

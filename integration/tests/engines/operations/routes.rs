@@ -26,7 +26,9 @@ fn task_port(host: &Host, name: &str) -> Result<u16> {
 }
 
 pub(super) fn stale(lab: &Lab) -> Result<()> {
-    let (cluster, backend, stale) = (swarm(lab)?, lab.host(0), lab.host(2));
+    let cluster = swarm(lab)?;
+    let backend = lab.host(0);
+    let stale = lab.host(2);
     let health = |host: &Host, status| {
         gets(
             &format!(
@@ -40,10 +42,8 @@ pub(super) fn stale(lab: &Lab) -> Result<()> {
     // A new engine allocates ports from the start of its range.
     restart()?;
     site(&cluster, "shop", 8080)?;
-    let (shop, port) = (
-        format!("{}:8080", stale.address()),
-        task_port(backend, "shop")?,
-    );
+    let shop = format!("{}:8080", stale.address());
+    let port = task_port(backend, "shop")?;
     gets(&shop, "shop")?;
     stale.hang()?;
     cluster.ok("service scale -d shop=0")?;
@@ -79,7 +79,8 @@ pub(super) fn stale(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn occupied(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (swarm(lab)?, lab.host(0));
+    let cluster = swarm(lab)?;
+    let host = lab.host(0);
     site(&cluster, "shop", 8080)?;
     let port = task_port(host, "shop")?;
     cluster.ok("service scale -d shop=0")?;

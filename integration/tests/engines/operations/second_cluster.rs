@@ -9,7 +9,8 @@ use super::mentions;
 const REFUSAL: &str = "another Flotilla cluster manages it";
 
 pub(super) fn refused(lab: &Lab) -> Result<()> {
-    let (mut first, endpoints) = (Cluster::over(lab)?, lab.endpoints());
+    let mut first = Cluster::over(lab)?;
+    let endpoints = lab.endpoints();
     // Only one host has a container. The others are idle.
     first.ok("run -d --stop-signal KILL -e constraint:node==host1 busybox sleep 600")?;
     first.wait_until_measured()?;

@@ -134,7 +134,8 @@ pub(crate) fn by_default(lab: &Lab) -> Result<()> {
 
 pub(crate) fn restored(lab: &Lab) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
+    let backup = dir.path().join("backup");
+    let data = dir.path().join("data");
     let first = Cluster::over(lab)?;
     first.ok("network create -d overlay ov")?;
     run(lab, &first, 0, "here", "--network-alias one")?;

@@ -146,7 +146,8 @@ pub(crate) fn engine_restarts(lab: &Lab) -> Result<()> {
     run(lab, &cluster, 0, "here", "")?;
     run(lab, &cluster, 1, "there", "")?;
     reaches(&cluster, "there", "here", "here")?;
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     let address = "{{.NetworkSettings.Networks.ov.IPAddress}}";
     let address = first.docker(&["inspect", "-f", address, "here"])?;
     let restart = || {
@@ -206,7 +207,8 @@ pub(crate) fn grows_and_goes_on(lab: &Lab) -> Result<()> {
     reaches(&cluster, "here", "there", "there")?;
     let load = "while sleep 0.05; do wget -qO- there || echo failed; done >/tmp/load 2>&1";
     cluster.ok(&format!("exec -d here sh -c '{load}'"))?;
-    let (first, third) = (lab.host(0), lab.host(2));
+    let first = lab.host(0);
+    let third = lab.host(2);
     let lost = silence(first, "here", address(&cluster, "there")?, || {
         cluster
             .flotilla(&format!("node add {}", third.tcp()))?

@@ -48,7 +48,8 @@ fn eventually(inside: &Inside, name: &str, expected: &str) -> Result<()> {
 }
 
 pub(crate) fn all_networks(lab: &Lab) -> Result<()> {
-    let (cluster, libraries) = (Cluster::over(lab)?, Libraries::build()?);
+    let cluster = Cluster::over(lab)?;
+    let libraries = Libraries::build()?;
     lab.name_server().add("printer", PRINTER);
     cluster.ok("swarm init")?;
     for network in ["a", "b", "c", "--internal d"] {
@@ -145,7 +146,8 @@ impl Drop for HostOption<'_> {
 
 pub(crate) fn options(lab: &Lab) -> Result<()> {
     let _option = HostOption::add(lab.host(2), "ndots:3")?;
-    let (cluster, libraries) = (Cluster::over(lab)?, Libraries::build()?);
+    let cluster = Cluster::over(lab)?;
+    let libraries = Libraries::build()?;
     cluster.ok("network create -d overlay ov")?;
     run(
         &cluster,
@@ -204,17 +206,16 @@ fn own_servers(lab: &Lab, cluster: &Cluster) -> Result<()> {
 }
 
 pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
-    let (cluster, libraries) = (Cluster::over(lab)?, Libraries::build()?);
+    let cluster = Cluster::over(lab)?;
+    let libraries = Libraries::build()?;
     lab.name_server().add("printer.example", PRINTER);
     let printer = PRINTER.to_string();
     cluster.ok("network create -d overlay a")?;
     cluster.ok("network create -d overlay b")?;
     run(&cluster, lab.host(2), "in-a", "--network a")?;
     run(&cluster, lab.host(2), "in-b", "--network b")?;
-    let (in_a, in_b) = (
-        addresses(&cluster, "in-a", "a")?,
-        addresses(&cluster, "in-b", "b")?,
-    );
+    let in_a = addresses(&cluster, "in-a", "a")?;
+    let in_b = addresses(&cluster, "in-b", "b")?;
     let after = |host: &Host, container: &str, change: &str, expected: [&str; 2]| {
         cluster.ok(&format!("network {change} {container}"))?;
         let inside = Inside::of(host, container)?;
@@ -272,7 +273,8 @@ pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn long_answers(lab: &Lab) -> Result<()> {
-    let (mut joined, libraries) = (Joined::over(lab, Kind::USUAL)?, Libraries::build()?);
+    let mut joined = Joined::over(lab, Kind::USUAL)?;
+    let libraries = Libraries::build()?;
     let members: Vec<_> = (1..=100).map(|it| format!("many=10.99.9.{it}")).collect();
     joined.name(&members.join(" "))?;
     for host in &lab.hosts()[..2] {

@@ -58,7 +58,8 @@ fn leave(cluster: &Cluster) -> Result<()> {
 
 pub(crate) fn closed_ports(lab: &Lab) -> Result<()> {
     let cluster = network_on_all(lab)?;
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     close(second, first, true)?;
     let one_way = "no connectivity from host1 to host2: UDP port 4793 is closed";
     wait_for_report(&cluster, one_way)?;

@@ -250,7 +250,8 @@ fn separate(lab: &Lab) -> Result<()> {
         ..Kind::USUAL
     };
     let other = Joined::over(lab, other)?;
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     one.run(first, "talker", 20)?;
     let heard = one.run(second, "same", 20)?;
     other.run(second, "other", 20)?;
@@ -278,7 +279,8 @@ fn separate(lab: &Lab) -> Result<()> {
 
 fn killed(lab: &Lab) -> Result<()> {
     let mut joined = Joined::over(lab, Kind::USUAL)?;
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     joined.run(first, "here", 20)?;
     let there = joined.run(second, "there", 20)?;
     joined.name(&format!("there={there}"))?;
@@ -300,7 +302,8 @@ fn killed(lab: &Lab) -> Result<()> {
 
 fn cut(lab: &Lab) -> Result<()> {
     let joined = Joined::over(lab, Kind::USUAL)?;
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     joined.run(first, "here", 20)?;
     let there = joined.run(second, "there", 20)?;
     const CUT: Duration = Duration::from_secs(8);
@@ -318,7 +321,8 @@ fn cut(lab: &Lab) -> Result<()> {
 fn lost(lab: &Lab) -> Result<()> {
     let mut joined = Joined::over(lab, Kind::USUAL)?;
     let addresses = one_each(lab, &joined)?;
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     reaches(first, "c1", &addresses[1].to_string(), "c2")?;
     // Only the peers consider the node lost; its own switch keeps sending.
     let mark = |name: &str, is_down: bool| {
@@ -344,11 +348,14 @@ fn lost(lab: &Lab) -> Result<()> {
 fn moved_address(lab: &Lab) -> Result<()> {
     let mut joined = Joined::over(lab, Kind::USUAL)?;
     let addresses = one_each(lab, &joined)?;
-    let (first, second, third) = (lab.host(0), lab.host(1), lab.host(2));
+    let first = lab.host(0);
+    let second = lab.host(1);
+    let third = lab.host(2);
     let kept = joined.run(first, "old", 30)?;
     reaches(third, "c3", &kept.to_string(), "old")?;
     first.docker(&["rm", "-f", "old"])?;
-    let (from, to) = (joined.address(first, 254)?, joined.address(second, 254)?);
+    let from = joined.address(first, 254)?;
+    let to = joined.address(second, 254)?;
     joined.change(|configuration| {
         let own = configuration.block.switch();
         if own == from {
@@ -367,7 +374,8 @@ fn moved_address(lab: &Lab) -> Result<()> {
 
 fn paths(lab: &Lab) -> Result<()> {
     let joined = Joined::over(lab, Kind::USUAL)?;
-    let (first, third) = (lab.host(0), lab.host(2));
+    let first = lab.host(0);
+    let third = lab.host(2);
     let all_are = |expected: [Condition; 2]| {
         wait::until_true(
             &format!("the ways to be {expected:?}"),

@@ -99,7 +99,8 @@ fn with_own_name_servers(lab: &Lab) -> Result<()> {
 
 fn outside_names(lab: &Lab, cluster: &Cluster) -> Result<()> {
     for (index, next) in [(0_u8, 1_u8), (1, 2), (2, 0)] {
-        let (usual, own) = (format!("usual{index}"), format!("own{index}"));
+        let usual = format!("usual{index}");
+        let own = format!("own{index}");
         let server = lab.host(next.into()).address();
         run(lab, cluster, index.into(), &usual, "")?;
         run(lab, cluster, index.into(), &own, &format!("--dns {server}"))?;
@@ -118,7 +119,8 @@ fn healthy_first(lab: &Lab, cluster: &Cluster) -> Result<()> {
     let options = "--network-alias api --health-cmd 'test -e /tmp/well' --health-interval 1s --health-retries 1";
     run(lab, cluster, 1, "api1", options)?;
     run(lab, cluster, 2, "api2", options)?;
-    let (a, b) = (address(cluster, "api1")?, address(cluster, "api2")?);
+    let a = address(cluster, "api1")?;
+    let b = address(cluster, "api2")?;
     for (change, expected) in [
         ("api1 true", &[a, b][..]),
         ("api1 touch /tmp/well", &[a]),
@@ -176,7 +178,8 @@ pub(crate) fn answer(socket: &UdpSocket, host: u8) -> Result<()> {
     const RECORD: [u8; 12] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4];
     let mut query = [0; 512];
     let (length, client) = socket.recv_from(&mut query)?;
-    let (id, question) = (&query[..2], &query[12..length.max(12)]);
+    let id = &query[..2];
+    let question = &query[12..length.max(12)];
     let reply = [id, &HEAD, question, &RECORD, &outside(host).octets()];
     socket.send_to(&reply.concat(), client)?;
     Ok(())

@@ -16,7 +16,8 @@ use crate::protection::{
 };
 
 pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (mut server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    let mut server = S3::start(lab)?;
+    let manager = cluster.manager.unix();
     server.use_https();
     // The cluster has not created this volume.
     lab.host(0).docker(&["volume", "create", "data"])?;
@@ -137,7 +138,8 @@ fn restores_the_cluster(cluster: &Cluster, server: &S3) -> Result<()> {
 }
 
 pub(crate) fn bad_targets(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (source, target) = (lab.host(0), lab.host(1));
+    let source = lab.host(0);
+    let target = lab.host(1);
     target.shell("mkdir -p /srv/small && mount -t tmpfs -o size=24m tmpfs /srv/small")?;
     cluster.ok("volume create host1/data")?;
     let good = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;

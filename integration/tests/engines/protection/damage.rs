@@ -131,14 +131,16 @@ pub(crate) fn prunes(_: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn repository(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (mut server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    let mut server = S3::start(lab)?;
+    let manager = cluster.manager.unix();
     lab.each(|host| server.add_host_name(host))?;
     cluster.ok("volume create host1/data")?;
     let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
     server.connect(&manager)?;
     cluster.flotilla("volume backup data")?.ok()?;
 
-    let (original, config) = (server.location.clone(), server.restic("cat config")?);
+    let original = server.location.clone();
+    let config = server.restic("cat config")?;
     let mut set = |location: String, options: &[&str]| {
         server.location = location;
         cluster

@@ -9,7 +9,8 @@ use integration::wait;
 use crate::protection::{DESCRIBE, FILL, KEEPERS_VOLUME, in_volume, is_refused, use_directory};
 
 pub(crate) fn unmounted_disk(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let host = lab.host(0);
+    let manager = cluster.manager.unix();
     use_directory(
         cluster,
         &format!("host2:/srv/unmounted-{}", std::process::id()),

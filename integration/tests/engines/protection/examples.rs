@@ -18,7 +18,8 @@ use crate::protection::contains;
 pub(super) const MANUAL: &str = include_str!("../../../../docs/backups.md");
 
 pub(crate) fn postgresql(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    let server = S3::start(lab)?;
+    let manager = cluster.manager.unix();
     lab.each(postgres_image)?;
     cluster.ok("swarm init")?;
     server.connect(&manager)?;
@@ -65,7 +66,8 @@ pub(crate) fn postgresql(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn ci_server(lab: &Lab) -> Result<()> {
-    let (server, mut managers) = (S3::start(lab)?, Managers::start_as_programs(lab, 3)?);
+    let server = S3::start(lab)?;
+    let mut managers = Managers::start_as_programs(lab, 3)?;
     lab.each(cli_image)?;
     managers.run(0, "swarm init")?.ok()?;
     server.connect(&managers.unix(0))?;
@@ -115,10 +117,8 @@ pub(super) fn deploy(docker: &Docker, server: &S3, heading: &str, stack: &str) -
             .1
             .split_once("```")
     };
-    let (path, (file, _)) = (
-        server.dir().join("stack.yaml"),
-        block().context("no example")?,
-    );
+    let path = server.dir().join("stack.yaml");
+    let (file, _) = block().context("no example")?;
     fs::write(&path, file)?;
     let mut deploy = docker.command()?;
     deploy.args([

@@ -11,7 +11,8 @@ use integration::wait;
 use crate::protection::{KEEPERS_VOLUME, in_volume, mount_disk, use_directory};
 
 pub(crate) fn keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let host = lab.host(0);
+    let manager = cluster.manager.unix();
     cluster.ok("volume create --label com.flotilla.replica=1s --label com.flotilla.consistency=pause,budget=3s host1/data")?;
     let script = "head -c 50000000 /dev/urandom >large; while sleep 0.01; do echo x >>large; done";
     cluster.ok(&format!(
@@ -22,10 +23,8 @@ pub(crate) fn keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     })?;
     // The keeper may end its pause just before the signal arrives.
     let hung = wait::until("a keeper that hangs in a pause", TIMEOUT, || {
-        let (pid, is_paused) = (
-            keeper_pid(host)?,
-            format!("grep -q Copy {KEEPERS_VOLUME}/frozen.json"),
-        );
+        let pid = keeper_pid(host)?;
+        let is_paused = format!("grep -q Copy {KEEPERS_VOLUME}/frozen.json");
         let hang = format!(
             "until {is_paused}; do :; done; kill -STOP {pid}; {is_paused} || ! kill -CONT {pid}"
         );
@@ -82,7 +81,8 @@ pub(crate) fn direct_write(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         "run --rm --device-write-bps {disk}:100kb -v data:/v -w /v busybox dd if=new of=table bs=1M conv=notrunc oflag=direct"
     );
     let changed = || host.shell("stat -c %z /var/lib/docker/volumes/data/_data/table");
-    let (before, cluster) = (changed()?, &*cluster);
+    let before = changed()?;
+    let cluster = &*cluster;
     thread::scope(|scope| {
         let writer = scope.spawn(|| cluster.ok(&write));
         wait::until_true("the start of the write", TIMEOUT, || {
@@ -100,7 +100,8 @@ pub(crate) fn direct_write(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
 /// The writer takes five seconds to stop for a copy, and a user stops it meanwhile.
 pub(crate) fn users_stop(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let host = lab.host(0);
+    let manager = cluster.manager.unix();
     let script = "trap \"touch /v/stopping\" TERM; while sleep 0.01; do echo x >>/v/file; done";
     cluster.ok("volume create host1/data")?;
     cluster.ok(&format!(

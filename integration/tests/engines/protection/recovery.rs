@@ -85,7 +85,8 @@ pub(crate) fn wiped_volume(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
 /// The managers' backup is older than a failover.
 pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (directory, manager) = (tempfile::tempdir()?, cluster.manager.unix());
+    let directory = tempfile::tempdir()?;
+    let manager = cluster.manager.unix();
     let backup = directory.path().join("backup");
     cluster.ok("swarm init")?;
     for volume in ["data", "plain"] {
@@ -265,7 +266,8 @@ pub(crate) fn removed_primary(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
 /// A removed node is added again. One of its volumes has lost its disk meanwhile.
 pub(crate) fn added_again(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let host = lab.host(0);
+    let manager = cluster.manager.unix();
     for volume in ["intact", "empty"] {
         cluster.ok(&format!(
             "volume create --label com.flotilla.replica=1s host1/{volume}"
@@ -363,7 +365,8 @@ pub(crate) fn failed_destination(lab: &Lab, cluster: &mut Cluster) -> Result<()>
 
 /// Runs the manual's commands after the loss of the manager, the volume's node and its standby.
 pub(crate) fn total_loss(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    let server = S3::start(lab)?;
+    let manager = cluster.manager.unix();
     lab.each(postgres_image)?;
     cluster.flotilla("node rm --force host3")?.ok()?;
     cluster.ok("swarm init")?;

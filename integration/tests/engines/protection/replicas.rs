@@ -102,7 +102,8 @@ pub(crate) fn killed_writer(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn promotion(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let ((old, new), manager) = (start_writer(lab, cluster, "wait")?, cluster.manager.unix());
+    let (old, new) = start_writer(lab, cluster, "wait")?;
+    let manager = cluster.manager.unix();
     is_refused(cluster, "volume promote data", "volume move")?;
     contains(&cluster.flotilla("volume ls")?.ok()?, new.name())?;
     contains(
@@ -169,7 +170,8 @@ pub(crate) fn data_directory(_: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn lost_volume(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let host = lab.host(0);
+    let manager = cluster.manager.unix();
     cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
     let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
     set_attribute(host, "data")?;
@@ -224,7 +226,8 @@ pub(crate) fn leaving_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
 /// Files are compared for a pause, and cloned for a stop.
 pub(crate) fn reflinks(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    let host = lab.host(0);
+    let manager = cluster.manager.unix();
     use_xfs(host, cluster, 1)?;
     cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
     in_volume(cluster, "data", FILL)?;

@@ -11,7 +11,8 @@ use super::examples::{deploy, in_task};
 
 /// The manual's PostgreSQL stack moves to its standby, and then off a drained node.
 pub(crate) fn moves(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    let server = S3::start(lab)?;
+    let manager = cluster.manager.unix();
     lab.each(postgres_image)?;
     cluster.ok("swarm init")?;
     server.connect(&manager)?;

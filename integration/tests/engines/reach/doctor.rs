@@ -40,7 +40,9 @@ pub(crate) fn healthy_hosts(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
-    let (plain, tls, ssh) = (lab.host(PLAIN), lab.host(TLS), lab.host(SSH));
+    let plain = lab.host(PLAIN);
+    let tls = lab.host(TLS);
+    let ssh = lab.host(SSH);
     let _faults = [
         plain.insert_rule("INPUT -p udp --dport 4793 -j DROP")?,
         ssh.insert_rule("INPUT -p tcp --dport 2376 -j DROP")?,
@@ -105,7 +107,8 @@ pub(crate) fn interrupted(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn broken_connection(lab: &Lab) -> Result<()> {
-    let (host, before) = (lab.host(SSH), objects(lab)?);
+    let host = lab.host(SSH);
+    let before = objects(lab)?;
     let kills = host
         .client()
         .on_terminal(&["events", "--filter", "event=kill"])?;

@@ -125,7 +125,8 @@ impl<'a> Reader<'a> {
 
     fn follow(&mut self) -> Result<()> {
         self.start_manager("")?;
-        let (commands, name) = (shell::commands(self.page.text), self.page.name);
+        let commands = shell::commands(self.page.text);
+        let name = self.page.name;
         for command in shell::quick_start().iter().skip(1) {
             if command.contains("context") || name == "getting_started" {
                 self.run(command)?;

@@ -161,7 +161,8 @@ fn all_of_it(lab: &Lab) -> Result<()> {
     let names = one_each(lab, &cluster)?;
     let bytes = noise(PAYLOAD_BYTES);
     let files = TempDir::new()?;
-    let (there, back) = (files.path().join("there"), files.path().join("back"));
+    let there = files.path().join("there");
+    let back = files.path().join("back");
     fs::write(&there, &bytes)?;
     for name in &names {
         cluster.assert_output(&format!("exec {name} echo hi"), "hi")?;
@@ -251,7 +252,8 @@ fn many_at_once(lab: &Lab) -> Result<()> {
 
 fn slow_login(lab: &Lab) -> Result<()> {
     let _sessions_only = lab.host(SSH).forbid_forwarding()?;
-    let (address, ssh) = (lab.host(SSH).address(), lab.ssh()?);
+    let address = lab.host(SSH).address();
+    let ssh = lab.ssh()?;
     ssh.put_settings(&format!("Host slow\n  HostName {address}"))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
     cluster.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
@@ -277,7 +279,8 @@ fn slow_first_login(lab: &Lab) -> Result<()> {
 
 fn slow_connections(lab: &Lab) -> Result<()> {
     let _sessions_only = lab.host(SSH).forbid_forwarding()?;
-    let (host, ssh) = (lab.host(SSH), lab.ssh()?);
+    let host = lab.host(SSH);
+    let ssh = lab.ssh()?;
     ssh.put_settings(&format!("Host busy\n  HostName {}", host.address()))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://busy".to_owned()])?, 1)?;
     host.kill_engine()?;
@@ -298,7 +301,8 @@ fn restarts(lab: &Lab) -> Result<()> {
         (TLS, "connection refused by"),
         (SSH, "nothing listens at the socket"),
     ] {
-        let (host, name) = (lab.host(place), &names[place]);
+        let host = lab.host(place);
+        let name = &names[place];
         let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
         logs.expect("begun", WAIT_TIMEOUT)?;
         host.kill_engine()?;
@@ -424,11 +428,14 @@ fn by_context(lab: &Lab) -> Result<()> {
 }
 
 fn failures(lab: &Lab) -> Result<()> {
-    let (plain, tls, ssh) = (lab.host(PLAIN), lab.host(TLS), lab.host(SSH));
+    let plain = lab.host(PLAIN);
+    let tls = lab.host(TLS);
+    let ssh = lab.host(SSH);
     let untrusted = Authority::new()?;
     let dir = TempDir::new()?;
     // One directory has the right CA and a foreign certificate, the other one the reverse.
-    let (refused, deceived) = (dir.path().join("refused"), dir.path().join("deceived"));
+    let refused = dir.path().join("refused");
+    let deceived = dir.path().join("deceived");
     untrusted.write_client(&refused)?;
     lab.authority().write_client(&deceived)?;
     let own = dir.path().join("ca.pem");
@@ -533,7 +540,8 @@ fn no_ssh(lab: &Lab) -> Result<()> {
 }
 
 fn known_by_name(lab: &Lab) -> Result<()> {
-    let (host, ssh) = (lab.host(SSH), lab.ssh()?);
+    let host = lab.host(SSH);
+    let ssh = lab.ssh()?;
     let address = host.address();
     ssh.put_settings(&format!("Host an-alias\n  HostName {address}"))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://an-alias".to_owned()])?, 1)?;
@@ -545,7 +553,8 @@ fn known_by_name(lab: &Lab) -> Result<()> {
 
 fn without_dns_record(lab: &Lab) -> Result<()> {
     let host = lab.host(PLAIN);
-    let (name, address) = (host.dns_name(), host.address());
+    let name = host.dns_name();
+    let address = host.address();
     let mut cluster = Cluster::of(&[format!("tcp://{name}:2375")], &[])?;
     cluster.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
     let published = format!("{address}:8080");

@@ -82,7 +82,8 @@ impl<'a> Shell<'a> {
         command
             .arg("--unset=DOCKER_HOST")
             .args(lab::with_name_server());
-        let (path, directory) = (&self.path, self.scratch.display());
+        let path = &self.path;
+        let directory = self.scratch.display();
         command.args([
             "sh",
             "-c",

@@ -182,7 +182,8 @@ async fn lifecycle(docker: &Docker) -> Result<()> {
 
 async fn attach(docker: &Docker) -> Result<()> {
     let mut body = body(&["sh", "-c", "cat; echo bad >&2"]);
-    (body.open_stdin, body.stdin_once) = (Some(true), Some(true));
+    body.open_stdin = Some(true);
+    body.stdin_once = Some(true);
     let id = create(docker, body).await?;
     let options = AttachContainerOptionsBuilder::new()
         .stream(true)

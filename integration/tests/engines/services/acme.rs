@@ -54,7 +54,8 @@ pub(crate) fn failures_and_early_renewal(lab: &Lab) -> Result<()> {
             dir.display()
         );
         let shown = curl(&request)?;
-        let (start, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
+        let start = "-----BEGIN CERTIFICATE-----";
+        let end = "-----END CERTIFICATE-----";
         let pem = shown
             .split_once(start)
             .and_then(|(_, rest)| rest.split_once(end));

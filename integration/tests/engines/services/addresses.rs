@@ -56,7 +56,8 @@ pub(crate) fn kept(lab: &Lab) -> Result<()> {
     let address = shown.split('/').next().unwrap_or_default();
     let clients = lab.hosts().iter().enumerate();
     for (index, host) in clients {
-        let (name, node) = (format!("c{index}"), host.name());
+        let name = format!("c{index}");
+        let node = host.name();
         cluster.ok(&format!(
             "run -d --name {name} --network ov -e constraint:node=={node} busybox sleep 600"
         ))?;

@@ -99,10 +99,13 @@ fn on_a_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
 /// the length of its body.
 pub(crate) async fn http1(stream: TcpStream) -> Result<()> {
     stream.set_nodelay(true)?;
-    let (mut stream, mut request) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut request = String::new();
     while stream.read_line(&mut request).await? > 2 {}
     let request = request.to_ascii_lowercase();
-    let (mut status, mut headers, mut body) = (200, String::new(), request.clone());
+    let mut status = 200;
+    let mut headers = String::new();
+    let mut body = request.clone();
     match request.split(' ').nth(1).unwrap_or_default() {
         "/reject" => status = 413,
         "/slow" => tokio::time::sleep(Duration::from_secs(1)).await,

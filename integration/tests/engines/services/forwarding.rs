@@ -38,7 +38,8 @@ fn udp_client(from: &str, to: &str) -> Result<UdpSocket> {
 pub(crate) fn udp_flows(lab: &Lab) -> Result<()> {
     /// More than a manager keeps flows for.
     const CLIENTS: u32 = 17_000;
-    let (cluster, port) = (swarm(lab)?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
     create(&cluster, &format!("--name udp -p {port}:7/udp {IDLE}"))?;
     let old = Backend::of_service(lab, &cluster, "udp")?;
     old.udp("old")?;
@@ -109,7 +110,8 @@ impl Drop for UnusualHost<'_> {
 }
 
 pub(crate) fn several_addresses(lab: &Lab) -> Result<()> {
-    let (here, there) = (lab.host(0), lab.host(2));
+    let here = lab.host(0);
+    let there = lab.host(2);
     let unusual = UnusualHost(here);
     unusual.set("1", "add")?;
     let cluster = Cluster::behind(Flotilla::start_beside(here, &[there.tcp()])?, 1)?;
@@ -126,7 +128,9 @@ pub(crate) fn several_addresses(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn lost_node(lab: &Lab) -> Result<()> {
-    let (cluster, http, raw) = (swarm(lab)?, free_port()?, free_port()?);
+    let cluster = swarm(lab)?;
+    let http = free_port()?;
+    let raw = free_port()?;
     create(
         &cluster,
         &format!("--name web -p {http}:80 -p {raw}:80 -l com.flotilla.http={http} {IDLE}"),
@@ -166,7 +170,8 @@ pub(crate) fn lost_node(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn internal_network(lab: &Lab) -> Result<()> {
-    let (cluster, port) = (swarm(lab)?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
     cluster.ok("network create -d overlay --internal back")?;
     let server = "busybox sh -c 'echo here >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
     create(

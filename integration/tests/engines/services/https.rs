@@ -14,8 +14,11 @@ use crate::services::{SETTLE_TIMEOUT, swarm};
 
 pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (cluster, port, dir) = (swarm(lab)?, free_port()?, tempfile::tempdir()?);
-    let (dir, shown) = (dir.path(), dir.path().display());
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    let shown = dir.display();
     let certify = |host: &str| -> Result<()> {
         lab.authority().write_server(dir, &[host])?;
         let both = [

@@ -151,7 +151,8 @@ pub(crate) fn unpinned(lab: &Lab) -> Result<()> {
         silent = Some(TcpListener::bind(&address)?);
         Ok(true)
     })?;
-    let (before, victim) = (tasks()?, container_of(&cluster, "web")?);
+    let before = tasks()?;
+    let victim = container_of(&cluster, "web")?;
     cluster.ok(&format!("kill {victim}"))?;
     let killed = Instant::now();
     replaced(&cluster, &before, &["second"])?;

@@ -40,7 +40,8 @@ pub(crate) fn switches_over(lab: &Lab) -> Result<()> {
 
 /// A stack of a swarm of two hosts goes to the cluster and back. Its database has outdated data on the other host.
 pub(crate) fn cuts_over_and_reverts(lab: &Lab) -> Result<()> {
-    let (first, second) = (lab.host(0), lab.host(1));
+    let first = lab.host(0);
+    let second = lab.host(1);
     run(
         first.client(),
         &format!("swarm init --advertise-addr {}", first.address()),
@@ -57,7 +58,8 @@ pub(crate) fn cuts_over_and_reverts(lab: &Lab) -> Result<()> {
 }
 
 fn switch_a_stack(lab: &Lab) -> Result<()> {
-    let (old, data) = (lab.host(0).client(), lab.host(1));
+    let old = lab.host(0).client();
+    let data = lab.host(1);
     let create = "service create -q --no-resolve-image --stop-signal KILL --label com.docker.stack.namespace=shop";
     let server = "busybox sh -c 'echo start >>/data/index.html; exec httpd -f -h /data'";
     run(

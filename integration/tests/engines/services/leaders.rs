@@ -94,11 +94,13 @@ impl<'a> Cluster<'a> {
     /// The leader cannot reach the tasks of other hosts, and dies while it waits for them.
     fn signals_under_another_leader(&mut self) -> Result<()> {
         let leader = self.managers.leader()?;
-        let (other, id) = ((leader + 1) % 3, "secret inspect -f {{.ID}} key");
+        let other = (leader + 1) % 3;
+        let id = "secret inspect -f {{.ID}} key";
         let before = self.docker(id)?;
         let hide = |host| self.managers.block_engine(leader, host % 3);
         let cuts = [hide(leader + 1)?, hide(leader + 2)?];
-        let (file, mut client) = (file_with("four")?, self.client(leader)?);
+        let file = file_with("four")?;
+        let mut client = self.client(leader)?;
         client.args(["secret", "rotate", "-s", "HUP", "key"]);
         let mut first = client.arg(file.path()).spawn()?;
         let committed = wait::until_true("the new data", SETTLE_TIMEOUT, || {

@@ -71,7 +71,8 @@ pub(crate) fn order(lab: &Lab) -> Result<()> {
 
 pub(crate) fn kept(lab: &Lab) -> Result<()> {
     let cluster = swarm(lab)?;
-    let (other, lost) = (lab.host(0).name(), lab.host(2).name());
+    let other = lab.host(0).name();
+    let lost = lab.host(2).name();
     let rest = format!("--constraint node.hostname=={lost} busybox sleep 600");
     let label = "--label com.flotilla.exclusive=true";
     cluster.assert_error(

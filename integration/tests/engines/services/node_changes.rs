@@ -38,7 +38,8 @@ fn until_states(cluster: &Cluster, service: &str, expected: &[&str]) -> Result<(
 }
 
 pub(crate) fn engine_restart(lab: &Lab) -> Result<()> {
-    let (mut cluster, host) = (swarm(lab)?, lab.host(0));
+    let mut cluster = swarm(lab)?;
+    let host = lab.host(0);
     let here = format!("--constraint node.hostname=={}", host.name());
     let create = format!("{CREATE} {here} --restart-condition on-failure");
     cluster.ok(&format!("{create} --name web {GRACEFUL}"))?;
@@ -104,7 +105,8 @@ pub(crate) fn old_engine_restart(_: &Lab) -> Result<()> {
 }
 
 pub(crate) fn added_again(lab: &Lab) -> Result<()> {
-    let (cluster, host) = (swarm(lab)?, lab.host(1));
+    let cluster = swarm(lab)?;
+    let host = lab.host(1);
     let name = host.name();
     cluster.ok("network create -d overlay back")?;
     let writer = r#"busybox sh -c 'trap "sleep 1; echo stop >>/data/log; exit" TERM; echo start >>/data/log; sleep 600 & wait'"#;
@@ -163,7 +165,8 @@ impl Drop for Renumbered<'_> {
 }
 
 pub(crate) fn new_endpoint(lab: &Lab) -> Result<()> {
-    let (mut cluster, host) = (swarm(lab)?, lab.host(1));
+    let mut cluster = swarm(lab)?;
+    let host = lab.host(1);
     let name = host.name();
     cluster.ok("network create -d overlay --attachable back")?;
     let port = free_port()?;

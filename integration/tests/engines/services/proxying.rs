@@ -32,7 +32,9 @@ fn exchange(port: u16, request: &str) -> Result<String> {
 }
 
 pub(crate) fn http1(lab: &Lab) -> Result<()> {
-    let (cluster, port, raw) = (swarm(lab)?, free_port()?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
+    let raw = free_port()?;
     create(
         &cluster,
         &format!(
@@ -165,7 +167,8 @@ async fn call_grpc(port: u16) -> Result<()> {
 }
 
 pub(crate) fn http2(lab: &Lab) -> Result<()> {
-    let (cluster, port) = (swarm(lab)?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
     create(
         &cluster,
         &format!("--name rpc -p {port}:80 -l com.flotilla.http=Yes {IDLE}"),
@@ -191,7 +194,8 @@ pub(crate) fn http2(lab: &Lab) -> Result<()> {
 
 /// Takes two minutes, since it must outlast every timeout for idle clients.
 pub(crate) fn slow_download(lab: &Lab) -> Result<()> {
-    let (cluster, port) = (swarm(lab)?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
     create(
         &cluster,
         &format!("--name web -p {port}:80 -l com.flotilla.http=true {IDLE}"),

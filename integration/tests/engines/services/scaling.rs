@@ -124,7 +124,8 @@ impl<'a> Shop<'a> {
         let come = || Clients::come(self.addresses.clone(), PACE);
         let usual = come();
         self.explains("shop_web", "at 5 requests a second each")?;
-        let (crowd, stepped) = ([come(), come(), come(), come()], Instant::now());
+        let crowd = [come(), come(), come(), come()];
+        let stepped = Instant::now();
         self.wait_for_scale("shop_web", 4..=5)?;
         println!(
             "five times the load: enough replicas ran after {:.1?}",
@@ -185,7 +186,8 @@ impl<'a> Shop<'a> {
         let address = &self.addresses[(self.managers.leader()? + 1) % 3];
         let began = Instant::now();
         call(address, PACE.timeout)?;
-        let (woken, began) = (began.elapsed(), Instant::now());
+        let woken = began.elapsed();
+        let began = Instant::now();
         self.docker(&format!(
             "run -d --name plain --network shop_default -p 80 busybox {SERVER}"
         ))?;

@@ -115,7 +115,8 @@ pub(crate) fn outlives_faults(lab: &Lab) -> Result<()> {
     let dir = tempfile::tempdir().context("no directory for temporary files")?;
     let mut managers = Managers::start(lab, 3)?;
     let leader = managers.leader()?;
-    let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let lost = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let host = |index: usize| lab.host(index);
     let shop = Shop::new(managers.docker(other), dir.path())?;
     shop.ok("swarm init")?;

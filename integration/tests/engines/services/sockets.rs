@@ -78,7 +78,8 @@ fn task_on(cluster: &Cluster, service: &str, node: &str) -> Result<String> {
 
 /// Without the role constraint, swarm calls refer to the cluster on a manager's host, and all others to the task's node.
 fn serves_other_tasks(cluster: &mut Cluster, lab: &Lab) -> Result<()> {
-    let (manager, worker) = (lab.host(0).name(), lab.host(1).name());
+    let manager = lab.host(0).name();
+    let worker = lab.host(1).name();
     let on_worker = task_on(cluster, "bots_agent", worker)?;
     let line = format!("exec {on_worker} docker service ls");
     cluster.assert_error(&line, "not a swarm manager")?;

@@ -123,7 +123,8 @@ fn compare(actual: &Cluster, engine: &Docker) -> Result<Vec<String>> {
     actual.ok("swarm init")?;
     let mut differences = Vec::new();
     for line in SAME {
-        let (here, there) = (run(actual.docker(), line)?, run(engine, line)?);
+        let here = run(actual.docker(), line)?;
+        let there = run(engine, line)?;
         if without_kind(&here) != without_kind(&there) {
             differences.push(format!(
                 "docker {line}\n  here: {here}\n  swarm mode: {there}"

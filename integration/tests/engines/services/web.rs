@@ -22,7 +22,8 @@ const ECHO: &str = r#"read -r _ path _; while read -r line && [ ${#line} -gt 1 ]
 
 pub(crate) fn routes(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (cluster, port) = (swarm(lab)?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
     let routed = |route: &str| format!("-p {port}:80 -l com.flotilla.route={route}");
     let at = |rest: &str| format!("--connect-to ::127.0.0.1:{port} {rest}");
     create(
@@ -83,7 +84,8 @@ pub(crate) fn routes(lab: &Lab) -> Result<()> {
 
 /// Sends a large file to a site and fetches it again, each with these options of curl.
 pub(crate) fn carries_files(up: &str, down: &str, site: &str) -> Result<()> {
-    let (file, sent) = (tempfile::NamedTempFile::new()?, images::noise(3 << 20));
+    let file = tempfile::NamedTempFile::new()?;
+    let sent = images::noise(3 << 20);
     fs::write(file.path(), &sent)?;
     curl(&format!(
         "{up} -f -T {} {site}/files/it",
@@ -101,7 +103,8 @@ pub(crate) fn carries_files(up: &str, down: &str, site: &str) -> Result<()> {
 fn streams_pass_and_are_counted(cluster: &Cluster, port: u16) -> Result<()> {
     runs(cluster, "echo", "1/1")?;
     let address = format!("127.0.0.1:{port}");
-    let (mut socket, mut stream) = (connect(&address)?, connect(&address)?);
+    let mut socket = connect(&address)?;
+    let mut stream = connect(&address)?;
     let upgrade =
         "GET /101 HTTP/1.1\r\nHost: echo\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     talk(&mut socket, upgrade, "first")?;
@@ -176,7 +179,8 @@ pub(crate) fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) 
         .iter()
         .map(|it| connect(it))
         .collect::<Result<Vec<_>>>()?;
-    let (started, mut count) = (Instant::now(), 0_u32);
+    let started = Instant::now();
+    let mut count = 0_u32;
     while !is_over.load(Ordering::Relaxed) {
         for stream in &mut streams {
             talk(
@@ -193,7 +197,8 @@ pub(crate) fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) 
 
 pub(crate) fn proxy_protocol(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (cluster, port) = (swarm(lab)?, free_port()?);
+    let cluster = swarm(lab)?;
+    let port = free_port()?;
     let is_seen_at = |server: &str| {
         gets(
             &format!("--interface 127.0.0.9 {server}:{port}"),

@@ -274,7 +274,8 @@ fn relay(
     if let Some(client) = client
         && response.status() == StatusCode::SWITCHING_PROTOCOLS
     {
-        let (manager, lost) = (hyper::upgrade::on(&mut response), upstream.lost());
+        let manager = hyper::upgrade::on(&mut response);
+        let lost = upstream.lost();
         spawn_detached(tracing::Span::none(), async move {
             if let Ok((client, manager)) = tokio::try_join!(client, manager) {
                 splice(TokioIo::new(client), TokioIo::new(manager), lost).await;

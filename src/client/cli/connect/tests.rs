@@ -36,7 +36,8 @@ impl Stubs {
     async fn start() -> Self {
         let dir = tempdir().unwrap();
         let up = || Arc::new(Mutex::new(Mode::Up));
-        let (mode, mut endpoints) = (up(), Endpoints::default());
+        let mode = up();
+        let mut endpoints = Endpoints::default();
         for (name, mode) in [("a", Arc::clone(&mode)), ("b", up())] {
             let path = dir.path().join(name);
             let listener = Listener::bind(&path).await.unwrap();
@@ -63,7 +64,8 @@ impl Stubs {
     }
 
     async fn serve(&self) -> PathBuf {
-        let (path, managers) = (self.dir.path().join("local"), self.managers.clone());
+        let path = self.dir.path().join("local");
+        let managers = self.managers.clone();
         let listener = Listener::bind(&path).await.unwrap();
         spawn_detached(Span::none(), async move {
             server::serve(&listener, &managers).await

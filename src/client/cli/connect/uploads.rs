@@ -39,11 +39,10 @@ pub(crate) async fn send_with_files(
     binds: &[u8],
     managers: &Managers,
 ) -> Result<Response<Body>, ApiError> {
-    let ((mut parts, body), mut report) = (request.into_parts(), Report::default());
-    let (body, binds) = (
-        portable_body(body),
-        &portable_body(Bytes::copy_from_slice(binds)),
-    );
+    let (mut parts, body) = request.into_parts();
+    let mut report = Report::default();
+    let body = portable_body(body);
+    let binds = &portable_body(Bytes::copy_from_slice(binds));
     if cfg!(windows) {
         parts.headers.remove(CONTENT_LENGTH);
     }

@@ -52,10 +52,8 @@ pub(crate) async fn respond(
         }
         Need::Description => {
             let body = View::parse(body)?;
-            let (binds, project) = (
-                [Bind::all(body), Bind::of_service(body)].concat(),
-                Project::of(body),
-            );
+            let binds = [Bind::all(body), Bind::of_service(body)].concat();
+            let project = Project::of(body);
             report.description = Some(
                 spawn_blocking(move || describe(&binds, project.as_ref(), &*is_visible)).await?,
             );
@@ -81,13 +79,11 @@ pub(crate) async fn respond(
                 );
             }
             for path in compare {
-                let (root, limits) = (
-                    path.clone(),
-                    Limits {
-                        bytes: MANAGER_MAX_BYTES,
-                        ..limits
-                    },
-                );
+                let root = path.clone();
+                let limits = Limits {
+                    bytes: MANAGER_MAX_BYTES,
+                    ..limits
+                };
                 let manifest = spawn_blocking(move || Scan::new(&root, limits)?.manifest()).await?;
                 report
                     .contents
@@ -103,7 +99,8 @@ pub(crate) async fn respond(
                     .map(|it| Ok((Scan::new(&it.source, limits)?, it)))
                     .collect::<Result<Vec<_>>>()
             };
-            let (scans, managers) = (spawn_blocking(scanning).await??, managers.await?);
+            let scans = spawn_blocking(scanning).await??;
+            let managers = managers.await?;
             for (scan, wanted) in scans {
                 let version = upload::ensure(&managers, &wanted, scan, salt).await?;
                 report.uploads.insert(wanted.source, version);

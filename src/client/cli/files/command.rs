@@ -150,7 +150,8 @@ impl StoredFiles {
                         (_, true) => stored.iter().collect(),
                         (_, false) => found.collect::<io::Result<Vec<_>>>()?,
                     };
-                    let (client, mut failed) = (client.with_long_timeout(), Vec::new());
+                    let client = client.with_long_timeout();
+                    let mut failed = Vec::new();
                     for data in &found {
                         let mut inner = nested(&stored, data);
                         inner.retain(|(_, it)| found.iter().all(|removed| removed.name != it.name));

@@ -94,7 +94,8 @@ pub(super) async fn push(
 }
 
 fn compare(base: &Manifest, scan: Scan, salt: Option<Digest>) -> Result<Edits> {
-    let (stamp, edited) = (scan.stamp, scan.manifest()?);
+    let stamp = scan.stamp;
+    let edited = scan.manifest()?;
     Ok(Edits {
         version: salt.map(|salt| Version {
             id: edited.id(salt),

@@ -93,7 +93,8 @@ fn assume_credentials(process: Process, client: &str) -> Result<()> {
     let groups: Vec<_> = field("Groups:")
         .map(|id| id.parse().map(Gid::from_raw))
         .collect::<Result<_, _>>()?;
-    let (user, group) = (Uid::from_raw(process.uid), Gid::from_raw(process.gid));
+    let user = Uid::from_raw(process.uid);
+    let group = Gid::from_raw(process.gid);
     // Capabilities in another user namespace do not apply to these files.
     let is_root =
         user.is_root() && read(format!("{client}/uid_map")).ok() == read("/proc/self/uid_map").ok();
@@ -131,7 +132,8 @@ fn visibility(client: &str) -> io::Result<Visibility> {
     let table = |process: &str| {
         read(format!("{process}/mountinfo")).map(|text| mounts(&String::from_utf8_lossy(&text)))
     };
-    let (own, theirs) = (table("/proc/self")?, table(client)?);
+    let own = table("/proc/self")?;
+    let theirs = table(client)?;
     Ok(Arc::new(move |path| {
         let resolved = Path::new(path).ancestors().find_map(|existing| {
             let rest = paths::below(path, existing.to_str()?)?;

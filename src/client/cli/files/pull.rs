@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn nested_data_stays_inside_the_destination() {
-        let (root, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         let root = root.path();
         std::os::unix::fs::symlink(outside.path(), root.join("link")).unwrap();
         assert_eq!(place_in(root, "a/b/c").unwrap(), root.join("a/b/c"));

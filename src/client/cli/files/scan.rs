@@ -97,8 +97,10 @@ pub(super) fn open(root: &str, entry: &Entry) -> Result<File> {
 impl Scan {
     /// Lists a tree. Stops as soon as it exceeds a limit.
     pub(super) fn new(root: &str, limits: Limits) -> Result<Self> {
-        let (mut entries, mut totals) = (Vec::new(), Totals::default());
-        let (mut stamp, mut is_settled) = (Hasher::default(), true);
+        let mut entries = Vec::new();
+        let mut totals = Totals::default();
+        let mut stamp = Hasher::default();
+        let mut is_settled = true;
         let now = since_epoch(clock::now().into());
         let mut pending = vec![String::new()];
         while let Some(path) = pending.pop() {
@@ -180,7 +182,8 @@ impl Scan {
             let Content::File(size, _) = entry.content else {
                 continue;
             };
-            let (mut file, mut hasher) = (open(&self.root, entry)?.take(size), Hasher::default());
+            let mut file = open(&self.root, entry)?.take(size);
+            let mut hasher = Hasher::default();
             let context = || format!("cannot read {}", paths::join(&self.root, &entry.path));
             while let length @ 1.. = file.read(&mut buffer).with_context(context)? {
                 hasher.update(&buffer[..length]);
@@ -367,7 +370,9 @@ mod tests {
     #[test]
     fn an_edit_that_keeps_size_and_time_is_a_change_and_a_rewrite_is_not() {
         let (_directory, root) = tree(&[("a", "1")]);
-        let (salt, limits, path) = (Hasher::of(""), Limits::default(), format!("{root}/a"));
+        let salt = Hasher::of("");
+        let limits = Limits::default();
+        let path = format!("{root}/a");
         let modified = fs::metadata(&path).unwrap().modified().unwrap();
         let scan = std::iter::repeat_with(|| Scan::new(&root, limits).unwrap())
             .find(|it| it.stamp.is_some())

@@ -33,7 +33,8 @@ pub(super) async fn ensure(
     scan: Scan,
     salt: Digest,
 ) -> Result<Version> {
-    let (source, stamp) = (&wanted.source, scan.stamp);
+    let source = &wanted.source;
+    let stamp = scan.stamp;
     let fits = !wanted.is_secret || scan.totals.bytes <= MANAGER_MAX_BYTES;
     ensure!(
         fits,
@@ -83,7 +84,8 @@ async fn send(
         None => Bytes::new(),
     };
     let (frames, body) = Frames::new();
-    let (own, manifest) = (wanted.clone(), Arc::clone(manifest));
+    let own = wanted.clone();
+    let manifest = Arc::clone(manifest);
     let writing = spawn_blocking(move || {
         let base = own
             .base

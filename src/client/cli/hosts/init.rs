@@ -116,10 +116,8 @@ impl Init {
                 bail!("{error:#}\nFix that and run the same command again{undo}");
             }
             run.record(earlier).save(&environment)?;
-            let (nodes, managers) = (
-                count(run.hosts.len(), "node"),
-                count(run.layout.managers.len(), "manager"),
-            );
+            let nodes = count(run.hosts.len(), "node");
+            let managers = count(run.layout.managers.len(), "manager");
             writeln!(
                 out,
                 "Ready: {nodes} and {managers}. To use the cluster: docker context use {}",
@@ -215,7 +213,8 @@ impl<'a> Run<'a> {
     async fn carry_out(&self, out: &mut dyn Write) -> Result<()> {
         self.install(out).await?;
         self.give_access(out).await?;
-        let (first, number) = (self.first(), self.layout.managers[0]);
+        let first = self.first();
+        let number = self.layout.managers[0];
         if !first.facts.has_manager() {
             self.configure(number, None).await?;
         }
@@ -293,10 +292,8 @@ impl<'a> Run<'a> {
     }
 
     async fn configure(&self, index: usize, token: Option<&JoinToken>) -> Result<()> {
-        let (host, settings) = (
-            &self.hosts[index],
-            self.layout.settings(index, token, &self.options.set),
-        );
+        let host = &self.hosts[index];
+        let settings = self.layout.settings(index, token, &self.options.set);
         host.finish(host.as_root(&["configure"]).with_text(&settings)?)
             .await
             .map(drop)
@@ -370,7 +367,8 @@ impl<'a> Run<'a> {
             )
         };
         for (host, engine) in self.hosts.iter().zip(&self.layout.engines) {
-            let (name, endpoint) = (host.name(), engine.to_string());
+            let name = host.name();
+            let endpoint = engine.to_string();
             if find(&endpoint).await?.is_none() {
                 writeln!(out, "{name}: adding the node")?;
                 let request = AddNode {
@@ -401,7 +399,8 @@ impl<'a> Run<'a> {
     }
 
     async fn join(&self, client: &Client, index: usize, out: &mut dyn Write) -> Result<()> {
-        let (host, address) = (&self.hosts[index], self.layout.manager_address(index));
+        let host = &self.hosts[index];
+        let address = self.layout.manager_address(index);
         if !host.facts.has_manager() {
             let token = client
                 .post(&format!("{MANAGERS}/token"), &JoinTokenRequest::default())

@@ -139,7 +139,8 @@ impl Script<'_> {
     /// Runs it and returns its standard output. The error of a failure is all that it has printed.
     pub(crate) async fn output(self) -> Result<String> {
         // A pipe would stay open in the shared login, which outlives this process.
-        let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+        let stdout = tempfile::tempfile()?;
+        let stderr = tempfile::tempfile()?;
         let mut command = self.ssh.command(&self.line);
         command.stdin(self.input.map_or_else(Stdio::null, Stdio::from));
         command
@@ -150,7 +151,8 @@ impl Script<'_> {
             .await
             .context("a command on the host has not ended in time")?;
         let status = status.context("cannot run `ssh`")?;
-        let (stdout, stderr) = (read(stdout)?, read(stderr)?);
+        let stdout = read(stdout)?;
+        let stderr = read(stderr)?;
         match (status.code(), format!("{stdout}{stderr}").trim()) {
             (Some(0), _) => Ok(stdout),
             (Some(LOST_CONNECTION), _) => {

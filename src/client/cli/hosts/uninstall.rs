@@ -137,7 +137,8 @@ impl Uninstall {
     }
 
     async fn remove_nodes(&self, contents: &Contents, out: &mut dyn Write) -> Result<()> {
-        let (client, nodes) = (&contents.client, &contents.members.nodes);
+        let client = &contents.client;
+        let nodes = &contents.members.nodes;
         // Otherwise the tasks of each removed node would start again on the next.
         for name in nodes.iter().filter_map(|it| it.spec.name.as_ref()) {
             let paused = set_availability(client, name, Availability::Pause).await;

@@ -141,7 +141,8 @@ impl Upgrade {
         ready: &BTreeSet<&str>,
         out: &mut dyn Write,
     ) -> Result<()> {
-        let (host, client) = (step.host, step.host.client());
+        let host = step.host;
+        let client = step.host.client();
         host.run(&["install", step.package.format()]).await?;
         // A Debian package has restarted it.
         if !runs_staged(host).await? {
@@ -189,7 +190,8 @@ async fn check_cluster(hosts: &[Host]) -> Result<Members> {
     };
     let members = Members::read(&first.client()).await?;
     check_managers(&members)?;
-    let (all, found) = (members.managers.len(), hosts.len());
+    let all = members.managers.len();
+    let found = hosts.len();
     ensure!(
         all == found,
         "the cluster has {}, but these hosts run {found}: name each manager's host once",
@@ -212,7 +214,8 @@ fn check_managers(members: &Members) -> Result<()> {
 async fn stage<'a>(steps: &'a [Step<'a>], out: &mut dyn Write) -> Result<Vec<&'a Step<'a>>> {
     let mut due = Vec::new();
     for step in steps {
-        let (host, old) = (step.host, step.host.facts.get("version"));
+        let host = step.host;
+        let old = step.host.facts.get("version");
         writeln!(out, "{}: uploading {}", host.name(), step.package)?;
         let new = host.stage(step.package).await?;
         ensure!(

@@ -204,7 +204,8 @@ impl Import<'_> {
 
     /// Renames a network if the original is visible in the cluster, which happens when a node is also in the swarm.
     fn with_free_name(&mut self, object: &Value, existing: &BTreeMap<&str, &str>) -> Value {
-        let (name, mut copy) = (name_of(object), object.clone());
+        let name = name_of(object);
+        let mut copy = object.clone();
         if object["Scope"] == "swarm" && existing.get(name) == Some(&id_of(object)) {
             copy["Name"] = format!("{name}-imported").into();
             self.notes.push(format!(

@@ -26,10 +26,8 @@ impl Import<'_> {
                 self.notes.push(format!("No single node has the host name {hostname}, so that host's labels are not copied"));
                 continue;
             };
-            let (name, (add_labels, conflicts)) = (
-                name_of(node),
-                new_labels(&old["Spec"]["Labels"], &node.spec.labels),
-            );
+            let name = name_of(node);
+            let (add_labels, conflicts) = new_labels(&old["Spec"]["Labels"], &node.spec.labels);
             self.notes.extend(
                 conflicts
                     .iter()
@@ -71,7 +69,8 @@ fn new_labels(
     old: &Value,
     own: &BTreeMap<String, String>,
 ) -> (BTreeMap<String, String>, Vec<String>) {
-    let (mut new, mut conflicts) = (BTreeMap::new(), Vec::new());
+    let mut new = BTreeMap::new();
+    let mut conflicts = Vec::new();
     for (key, value) in old.as_object().into_iter().flatten() {
         match own.get(key) {
             None => drop(new.insert(key.clone(), text(value).to_owned())),

@@ -164,7 +164,8 @@ impl Engine {
 }
 
 fn output(mut frames: &[u8]) -> Option<Vec<u8>> {
-    let (mut decoder, mut data) = (Decoder::default(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut data = Vec::new();
     while let Some(chunk) = decoder.next(&mut frames).ok()? {
         if chunk.stream == Stream::Stdout {
             data.extend_from_slice(chunk.bytes);

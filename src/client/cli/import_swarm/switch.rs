@@ -52,7 +52,8 @@ impl<'a> Switch<'a> {
         stack: &'a str,
         timeout: Duration,
     ) -> Result<Self> {
-        let (all, stack) = (|| swarm.all(Kind::Service).iter(), stack.trim());
+        let all = || swarm.all(Kind::Service).iter();
+        let stack = stack.trim();
         let mut services: Vec<_> = all()
             .filter(|it| it["Spec"]["Labels"][STACK_LABEL] == stack)
             .collect();
@@ -224,7 +225,8 @@ impl<'a> Switch<'a> {
 
     /// Returns the name of the host that has a service's volumes now, if it is a single one.
     async fn host_of_data(&self, service: &Value, out: &mut dyn Write) -> Result<Option<String>> {
-        let (client, name) = (self.cluster.client, name_of(service));
+        let client = self.cluster.client;
+        let name = name_of(service);
         let bound = bound_volumes(client).await?;
         let nodes: BTreeSet<_> = local_volumes(service)
             .filter_map(|it| bound.get(text(&it["Source"])))
@@ -369,7 +371,8 @@ impl Side<'_> {
             let before = self.service(name).await?;
             let mut after = before.clone();
             change(&mut after);
-            let (id, version) = (id_of(&before).to_owned(), &before["Version"]["Index"]);
+            let id = id_of(&before).to_owned();
+            let version = &before["Version"]["Index"];
             if after["Spec"] == before["Spec"] {
                 return Ok(id);
             }

@@ -95,7 +95,9 @@ impl Baseline {
     pub(super) async fn read(client: &Client, effect: &Effect) -> Result<Self> {
         let mut problems = effect.members.problems();
         problems.extend(Work::read(client).await?.problems);
-        let (mut containers, mut moving, mut staying) = (Vec::new(), Vec::new(), Vec::new());
+        let mut containers = Vec::new();
+        let mut moving = Vec::new();
+        let mut staying = Vec::new();
         let on_node = [("node", &*effect.drain.node), ("status", "running")];
         for item in filtered::<Value>(client, "/containers/json", &on_node).await? {
             let name = item["Names"][0].as_str().unwrap_or_default();
@@ -176,7 +178,8 @@ async fn inspect(client: &Client, id: &str) -> Result<Value, client::Error> {
 }
 
 fn problem_of(container: &Value) -> Option<Problem> {
-    let (name, state) = (container["Name"].as_str()?, &container["State"]);
+    let name = container["Name"].as_str()?;
+    let state = &container["State"];
     let message = match (state["Status"].as_str(), state["Health"]["Status"].as_str()) {
         (Some("running"), None | Some("healthy" | "none")) => return None,
         (Some("running"), Some(health)) => health,

@@ -92,7 +92,8 @@ async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), E
                 });
             }
             VolumeMoveState::Moved if status.waiting.is_empty() => {
-                let (volumes, node) = (status.volumes.join(", "), status.to);
+                let volumes = status.volumes.join(", ");
+                let node = status.to;
                 writeln!(out, "moved: {volumes} is on {node}")?;
                 return Ok(());
             }

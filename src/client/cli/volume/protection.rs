@@ -66,7 +66,8 @@ pub(super) async fn list(
     format: &Format,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (volumes, now): (Vec<VolumeStatus>, _) = (client.get(VOLUMES).await?, clock::now());
+    let volumes: Vec<VolumeStatus> = client.get(VOLUMES).await?;
+    let now = clock::now();
     let header = ["NAME", "NODE", "STANDBY COPY", "LAST BACKUP", "PROBLEMS"];
     Ok(format.print(out, &volumes, header, |it| {
         let node = it.node.clone().unwrap_or_default();

@@ -67,8 +67,11 @@ impl Agents {
 
     /// Maintains the agents until the term ends.
     pub(crate) async fn maintain(self: Arc<Self>, term: Arc<Term>) {
-        let (agents, term, background) = (&*self, &*term, &self.core.background);
-        let (syncs, wakeups) = (AgentSyncs { agents, term }, Wakeups { agents, term });
+        let agents = &*self;
+        let term = &*term;
+        let background = &self.core.background;
+        let syncs = AgentSyncs { agents, term };
+        let wakeups = Wakeups { agents, term };
         let long_polls = WorkAttempts::default();
         let tasks = async {
             tokio::select! {

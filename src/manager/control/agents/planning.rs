@@ -93,7 +93,8 @@ impl<'a> AgentPlanning<'a> {
 
     /// Waits for a change that may affect the plan, and batches those that follow it.
     async fn until_changed(&mut self) {
-        let (core, pause) = (&self.agents.core, self.pause());
+        let core = &self.agents.core;
+        let pause = self.pause();
         let relevant_commit = async {
             // Most commits concern no agent.
             while self.commits.changed().await.is_ok() {
@@ -119,7 +120,8 @@ impl<'a> AgentPlanning<'a> {
     }
 
     async fn plan(&mut self) {
-        let (core, tracker) = (&self.agents.core, &self.term.agents);
+        let core = &self.agents.core;
+        let tracker = &self.term.agents;
         let ingress = self.plan_ingress().await;
         core.view(|view| {
             let switches = &view.inventory.switches;
@@ -179,7 +181,8 @@ impl<'a> AgentPlanning<'a> {
 
     async fn plan_ingress(&mut self) -> Option<Plan> {
         let draft = self.agents.core.view(Draft::of)?;
-        let (mut cached, mut certificates) = (std::mem::take(&mut self.certificates), Vec::new());
+        let mut cached = std::mem::take(&mut self.certificates);
+        let mut certificates = Vec::new();
         for (name, secret) in &draft.secrets {
             let pem = match cached.remove(&secret.data) {
                 Some(pem) => pem,

@@ -79,10 +79,8 @@ impl Agents {
         if term.agents.links.contains(&agent) {
             return;
         }
-        let (mark, clients) = (
-            term.agents.links.mark(agent),
-            Arc::clone(&self.socket_clients),
-        );
+        let mark = term.agents.links.mark(agent);
+        let clients = Arc::clone(&self.socket_clients);
         let linking = term.tasks.stopping().run(clients.keep_link(node, agent));
         self.core
             .tasks
@@ -184,7 +182,8 @@ impl SocketClients {
 impl Permit {
     async fn relay(self, client: Client) {
         let (near, connection) = tokio::io::duplex(PIPE_BYTES);
-        let (scope, node) = (self.scope.clone(), self.node);
+        let scope = self.scope.clone();
+        let node = self.node;
         if self
             .clients
             .sender

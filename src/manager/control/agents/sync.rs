@@ -152,7 +152,8 @@ impl Agents {
         let instances = self
             .core
             .view(|view| term.agents.instances(view, node, target.kind));
-        let (mut is_settled, mut keys) = (true, None);
+        let mut is_settled = true;
+        let mut keys = None;
         for instance in instances.iter().filter(|it| it.state == RunState::Running) {
             let report = self.update(term, host, instance.id, target).await?;
             let active = report.as_deref().filter(|it| it.phase == Phase::Active);
@@ -293,10 +294,8 @@ impl Agents {
         let image = self.core.view(|view| {
             overlay::program_image(view, &host.observed(), Program::of(agent.kind)).cloned()
         });
-        let (image, cluster) = (
-            image.map_err(Error::conflict)?,
-            self.core.cluster_id().to_string(),
-        );
+        let image = image.map_err(Error::conflict)?;
+        let cluster = self.core.cluster_id().to_string();
         let name = agents::name(&cluster, agent);
         let body = Bytes::from(agents::create_body(&cluster, &image.name(), agent).to_string());
         let _lock = self.creating.lock(host.info.id).await;

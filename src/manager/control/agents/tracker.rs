@@ -121,7 +121,8 @@ impl AgentTracker {
 
     /// Returns true if clients of a reachable node are, or may yet be, connected to the container.
     pub(crate) fn routes_to(&self, view: &View<'_>, container: ContainerId) -> bool {
-        let (known, container) = (self.known.lock(), ShortId::of(container.as_bytes()));
+        let known = self.known.lock();
+        let container = ShortId::of(container.as_bytes());
         let agents = view.inventory.switches.all_agents(Kind::Ingress);
         agents
             .filter(|it| it.state == RunState::Running && view.is_up(it.host.id))

@@ -27,15 +27,16 @@ impl Autoscaler {
         let Some(service) = self.sleeping(id).filter(|_| !waking.contains(&id)) else {
             return;
         };
-        let (this, mark) = (Arc::clone(self), waking.mark(id));
+        let this = Arc::clone(self);
+        let mark = waking.mark(id);
         self.core
             .tasks
             .spawn(tracing::info_span!(parent: None, "wake"), async move {
                 match this.core.leader() {
                     Leader::Me => this.start_first(service).await,
                     Leader::Other(leader) => {
-                        let (target, mut request) =
-                            (format!("{WAKE_PATH}{id}"), Request::new(full(Bytes::new())));
+                        let target = format!("{WAKE_PATH}{id}");
+                        let mut request = Request::new(full(Bytes::new()));
                         *request.method_mut() = Method::POST;
                         let _ = tokio::time::timeout(
                             RETRY_DELAY,

@@ -144,10 +144,8 @@ impl Autoscaler {
         &self,
         mut known: BTreeMap<ServiceId, ScaledService>,
     ) -> BTreeMap<ServiceId, ScaledService> {
-        let (cluster, now) = (
-            self.core.cluster(),
-            clock::instant().duration_since(self.core.began),
-        );
+        let cluster = self.core.cluster();
+        let now = clock::instant().duration_since(self.core.began);
         let watch = |service: &Arc<Service>| {
             Some((
                 service.id,
@@ -195,7 +193,8 @@ impl Autoscaler {
         term: &Term,
         recommendation: &mut Recommendation,
     ) -> Result<(), Error> {
-        let (service, why) = (&recommendation.service.name, recommendation.reason());
+        let service = &recommendation.service.name;
+        let why = recommendation.reason();
         let command = Command::ScaleService {
             service: recommendation.service.id,
             version: recommendation.service.version,

@@ -178,7 +178,8 @@ impl<O: Clone + Ord, T: Clone> Targets<O, T> {
         self.attempts.end_delay(&object);
         let mut entries = self.entries.lock();
         entries.last_version += 1;
-        let (before, now) = (entries.by_object.get(&object), clock::instant());
+        let before = entries.by_object.get(&object);
+        let now = clock::instant();
         let entry = Entry {
             target,
             version: entries.last_version,

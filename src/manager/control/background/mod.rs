@@ -76,7 +76,8 @@ impl Background {
 
     /// Records a run that has just ended.
     fn record<T, E: Display>(&self, name: &'static str, began: Instant, outcome: &Result<T, E>) {
-        let (now, duration) = (clock::now(), clock::instant().duration_since(began));
+        let now = clock::now();
+        let duration = clock::instant().duration_since(began);
         self.update(name, |task| {
             task.runs += 1;
             task.last_run = Some(now);

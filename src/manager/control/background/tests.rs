@@ -79,7 +79,8 @@ impl Items {
 
     /// Drives the items while `script` runs, and returns the log.
     async fn during(&self, script: impl Future<Output = ()>) -> Vec<(&'static str, u64)> {
-        let (background, attempts) = (Background::default(), WorkAttempts::default());
+        let background = Background::default();
+        let attempts = WorkAttempts::default();
         either(background.drive(self, &attempts), script).await;
         self.log.lock().clone()
     }

@@ -77,10 +77,8 @@ impl Cleanup {
         host: &Host,
         container: ContainerId,
     ) -> Result<bool, JobError> {
-        let (node, names) = (
-            host.info.id,
-            self.core.view(|view| moved_away(view, container)),
-        );
+        let node = host.info.id;
+        let names = self.core.view(|view| moved_away(view, container));
         if names.is_empty() {
             return Ok(false);
         }

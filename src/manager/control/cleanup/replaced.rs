@@ -138,7 +138,8 @@ impl Cleanup {
         let Some(record) = self.core.view(|view| view.kept(container).copied()) else {
             return Ok(());
         };
-        let (node, request) = (record.node, record.request);
+        let node = record.node;
+        let request = record.request;
         self.core
             .commit(Command::ForgetReplaced { node, request })
             .await?;

@@ -63,7 +63,8 @@ impl Containers {
             }
             let body =
                 Json::parse(input.body).map_err(|error| Error::Conflict(error.to_string()))?;
-            let (mut binds, project) = (Bind::all(body), Project::of(body));
+            let mut binds = Bind::all(body);
+            let project = Project::of(body);
             if sockets::role_of(input.wanted, input.caller.team.is_some()).is_some() {
                 binds.retain(|bind| !sockets::is_socket(&bind.source));
             }
@@ -279,7 +280,8 @@ impl Containers {
         began: Instant,
     ) -> Result<(), Error> {
         let Some(report) = report else { return Ok(()) };
-        let (team, mut upload) = (facts.team.map(|team| &team.name), Vec::new());
+        let team = facts.team.map(|team| &team.name);
+        let mut upload = Vec::new();
         let is_on_client = |mount: &FileMount| facts.client_has(&mount.origin.source);
         for mount in plan.mounts.iter_mut().filter(|it| is_on_client(it)) {
             let reported = report.uploads.get(&mount.origin.source).copied();
@@ -352,7 +354,8 @@ impl Containers {
                 .as_ref()
                 .and_then(|all| all.get(&mount.origin.source));
             if let Some(edits) = reported.filter(|_| mount.is_written) {
-                (mount.compared, mount.follows_edits) = (edits.version, true);
+                mount.compared = edits.version;
+                mount.follows_edits = true;
                 plan.warnings.extend(edits::warning(mount, edits));
             } else if let Some(version) = mount.version.filter(|_| mount.pushes_edits)
                 && self.files.is_written(mount).await?

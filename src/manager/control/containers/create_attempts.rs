@@ -64,7 +64,8 @@ impl<'a> CreateAttempts<'a> {
 
     /// Makes one attempt. Returns `None` if another one should follow.
     pub(super) async fn try_once(&mut self) -> Result<Option<Created>, Error> {
-        let (containers, input) = (self.containers, self.input);
+        let containers = self.containers;
+        let input = self.input;
         let name = match self.choose_name().await {
             Ok(name) => name,
             Err(error) => return self.after_refusal(error).await,
@@ -113,7 +114,8 @@ impl<'a> CreateAttempts<'a> {
 
     /// Compose replaces the replicas of a service one after the other. Their nodes get the image meanwhile.
     fn prefetch_for_replicas(&self) {
-        let (containers, wanted) = (self.containers, self.input.wanted);
+        let containers = self.containers;
+        let wanted = self.input.wanted;
         if wanted.label(labels::COMPOSE_REPLACE).is_some() {
             let team = self.input.caller.team.as_ref();
             let nodes = containers.core.view(|view| {
@@ -138,7 +140,8 @@ impl<'a> CreateAttempts<'a> {
 
     /// Handles the refusal of a name or a reservation. Returns `None` if another attempt may succeed.
     async fn after_refusal(&self, error: Error) -> Result<Option<Created>, Error> {
-        let (containers, input) = (self.containers, self.input);
+        let containers = self.containers;
+        let input = self.input;
         if let Error::NameInUse { holder, .. } = error {
             // A generated name is replaced by another one.
             let is_generated = input.name.is_none();
@@ -175,7 +178,8 @@ impl<'a> CreateAttempts<'a> {
         request: RequestId,
         container: Option<ContainerId>,
     ) -> Result<(), Error> {
-        let (containers, caller) = (self.containers, &self.input.caller);
+        let containers = self.containers;
+        let caller = &self.input.caller;
         let Some(container) = container else {
             return containers.release(request, caller).await;
         };

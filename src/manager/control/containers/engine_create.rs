@@ -56,10 +56,8 @@ pub(crate) fn request(
     check_for_team(view, input, prepared)?;
     let with_needs = with_needs(view, input.body, prepared)?;
     let mut body = parsed(with_needs.as_deref().unwrap_or(input.body))?;
-    let (request, cluster) = (
-        prepared.request.to_string(),
-        view.settings.cluster.to_string(),
-    );
+    let request = prepared.request.to_string();
+    let cluster = view.settings.cluster.to_string();
     let restart = input.wanted.exclusive.map(|policy| policy.to_string());
     let mut managed = vec![(labels::ID, &*request), (labels::CLUSTER, &*cluster)];
     if let Some(restart) = &restart {

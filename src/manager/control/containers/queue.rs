@@ -74,7 +74,8 @@ impl Containers {
     pub async fn until_retry(&self, ticket: Ticket) {
         let term = self.core.term();
         let position = || term.containers.queue.lock().position(ticket.id, FRONT);
-        let (before, cluster) = (position(), self.core.cluster());
+        let before = position();
+        let cluster = self.core.cluster();
         let due = poll_until(POLL_INTERVAL, || {
             let now = position();
             now.is_some() && (now != before || !Arc::ptr_eq(&cluster, &self.core.cluster()))

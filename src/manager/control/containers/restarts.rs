@@ -81,7 +81,8 @@ impl Containers {
         step: RestartStep,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let (request, run) = (placement.request, placement.run);
+        let request = placement.request;
+        let run = placement.run;
         let command = Command::Restart { request, run, step };
         match self.core.commit_for(request, caller.clone(), command).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),

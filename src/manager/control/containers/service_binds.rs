@@ -23,14 +23,16 @@ impl Containers {
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
         Box::pin(async move {
-            let (cluster, team) = (self.core.cluster(), caller.team.as_ref());
+            let cluster = self.core.cluster();
+            let team = caller.team.as_ref();
             let mut binds: Vec<_> = specs
                 .iter()
                 .flat_map(|spec| services::unresolved_binds(&cluster, team, spec))
                 .collect();
             let client = report.and_then(|report| report.description.as_ref());
             let client_has = |source: &str| client.is_some_and(|client| client.has(source));
-            let (mut uploads, mut warnings) = (Uploads::new(), BTreeSet::new());
+            let mut uploads = Uploads::new();
+            let mut warnings = BTreeSet::new();
             if let Some(report) = report.filter(|_| !binds.is_empty()) {
                 self.expect_description(Some(report), team)?;
                 binds.retain(|bind| client_has(&bind.source));
@@ -54,7 +56,8 @@ impl Containers {
         caller: &Caller,
         warnings: &mut BTreeSet<String>,
     ) -> Result<Uploads, Error> {
-        let (team, owner) = (self.team_of(caller)?, caller.team.as_ref());
+        let team = self.team_of(caller)?;
+        let owner = caller.team.as_ref();
         let sources = binds.iter().map(|bind| bind.source.clone());
         let allowed = sources
             .filter(|source| {
@@ -63,7 +66,8 @@ impl Containers {
             })
             .collect();
         let found = survey(self.core.fleet.by_name(), &allowed).await;
-        let (mut uploads, mut missing) = (Uploads::new(), BTreeMap::new());
+        let mut uploads = Uploads::new();
+        let mut missing = BTreeMap::new();
         for bind in binds
             .iter()
             .filter(|bind| !found.holders.contains_key(&bind.source))

@@ -46,7 +46,9 @@ impl Core {
         };
         self.view(|view| program_image(view, &host.observed(), Program::Agents).map(drop))
             .map_err(|missing| fail(missing.to_string()))?;
-        let (term, scope, deadline) = (self.term(), scope.name(), clock::deadline(AGENT_TIMEOUT));
+        let term = self.term();
+        let scope = scope.name();
+        let deadline = clock::deadline(AGENT_TIMEOUT);
         loop {
             term.ensure_current()?;
             host.ready()?;
@@ -75,7 +77,8 @@ impl Containers {
         body: &[u8],
     ) -> Result<Option<Vec<u8>>, Error> {
         self.core.until_socket_listens(host, request).await?;
-        let (cluster, id) = (self.core.cluster(), self.core.cluster_id().to_string());
+        let cluster = self.core.cluster();
+        let id = self.core.cluster_id().to_string();
         // If the image is missing, the create reports that.
         let image = match cluster
             .placement(request)

@@ -39,7 +39,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 impl Containers {
     /// Refreshes a container's create spec in the background, unless that is in progress.
     pub(crate) fn spawn_spec_refresh(self: &Arc<Self>, term: &Arc<Term>, request: RequestId) {
-        let (this, of) = (Arc::clone(self), Arc::clone(term));
+        let this = Arc::clone(self);
+        let of = Arc::clone(term);
         let refreshing = async move {
             let _permit = of.containers.spec_refreshes.acquire().await;
             // Boxed, so that a waiting refresh needs little memory.

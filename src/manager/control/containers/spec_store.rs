@@ -56,7 +56,8 @@ pub(crate) async fn read_create_spec(
     let Some(id) = placement.create_spec_id else {
         return Ok(None);
     };
-    let (request, deadline) = (placement.request, clock::deadline(COMMIT_TIMEOUT));
+    let request = placement.request;
+    let deadline = clock::deadline(COMMIT_TIMEOUT);
     let Some(sealed) = core
         .store
         .blob(raft_store::BlobId(*id.as_bytes()), deadline)

@@ -29,7 +29,8 @@ impl Containers {
         let Some(placement) = term.log.expected().placement_of(id).cloned() else {
             return Ok(());
         };
-        let (request, run) = (placement.request, placement.run);
+        let request = placement.request;
+        let run = placement.run;
         // Mark first: a later stop sees the mark, and an earlier one has made the container busy.
         let _start = term.containers.first_starts.mark(request);
         if term.containers.busy.contains(&request) {

@@ -93,7 +93,8 @@ impl Deploys {
         if !container.state.is_up() {
             return Ok(());
         }
-        let (id, began) = (container.id, clock::instant());
+        let id = container.id;
+        let began = clock::instant();
         if !container.overlay_memberships.is_empty() {
             self.services.deregister(term, id).await;
             tokio::time::sleep(LOOKUP_GRACE).await;
@@ -104,7 +105,8 @@ impl Deploys {
                 .until_unused(id, || clock::instant() - began < drain)
                 .await;
         }
-        let (request, member) = (placement.request, placement.deploy.as_deref());
+        let request = placement.request;
+        let member = placement.deploy.as_deref();
         let may_be_restored = member.is_some_and(Member::is_predecessor);
         if may_be_restored {
             // This is refused after a rollback.

@@ -21,10 +21,8 @@ const MAX_RUNS: usize = 3;
 
 impl Disks {
     pub(super) async fn check(&self, term: &Leadership, host: &Host) -> Result<(), Error> {
-        let (node, name) = (
-            host.info.id,
-            check::name(&self.core.cluster_id().to_string()),
-        );
+        let node = host.info.id;
+        let name = check::name(&self.core.cluster_id().to_string());
         let measured = host.within(TIMEOUT, self.measure(host, &name)).await;
         // After a failure, the next check replaces it.
         drop(

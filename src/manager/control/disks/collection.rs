@@ -220,7 +220,8 @@ impl Disks {
         self.images
             .drop_tags(image.tags.clone(), &self.core.as_caller())
             .await?;
-        let (node, name) = (&image.node, image.tags.first().unwrap_or(&image.id));
+        let node = &image.node;
+        let name = image.tags.first().unwrap_or(&image.id);
         tracing::info!(
             node,
             image = name,

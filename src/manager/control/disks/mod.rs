@@ -65,7 +65,9 @@ impl Concurrent for DiskChecks<'_> {
 
     fn due(&self) -> Vec<NodeId> {
         let core = &self.disks.core;
-        let (cluster, hosts, now) = (core.cluster(), core.fleet.hosts(), clock::instant());
+        let cluster = core.cluster();
+        let hosts = core.fleet.hosts();
+        let now = clock::instant();
         let setting = cluster.policy().monitoring.disk_check_interval;
         let interval = setting
             .unwrap_or_default()

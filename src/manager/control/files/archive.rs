@@ -40,7 +40,8 @@ impl Archive {
 
     /// Lists the archive. Returns `None` as soon as it exceeds `max`, or has something that no upload can have.
     pub(super) async fn manifest(mut self, max: Totals) -> Result<Option<Manifest>, Error> {
-        let (mut entries, mut totals) = (Vec::new(), Totals::default());
+        let mut entries = Vec::new();
+        let mut totals = Totals::default();
         while let Some(member) = self.next().await? {
             let fits = match member.kind {
                 EntryType::Directory => entries.len() < MAX_DIRECTORIES,
@@ -149,7 +150,8 @@ pub(super) async fn write_link(
     target: &str,
     entry: &Entry,
 ) -> Result<(), Error> {
-    let (mut builder, mut header) = (Builder::new(Vec::new()), attributes(entry));
+    let mut builder = Builder::new(Vec::new());
+    let mut header = attributes(entry);
     header.set_size(0);
     header.set_entry_type(EntryType::Link);
     builder

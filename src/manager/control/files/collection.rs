@@ -71,7 +71,8 @@ impl Files {
     async fn collect(&self, mut before: Cache, cache: &mut Cache) -> Result<(), Error> {
         let mut outcome = Ok(());
         let cluster = self.core.cluster();
-        let (mut used, mut unreadable) = (Vec::new(), Vec::new());
+        let mut used = Vec::new();
+        let mut unreadable = Vec::new();
         for placement in cluster.placements().filter(|it| it.if_lost.has_files) {
             let mounts = match before.mounts.remove(&placement.request) {
                 Some(mounts) => mounts,

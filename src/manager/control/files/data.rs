@@ -74,8 +74,9 @@ impl Files {
         report: &Report,
         team: Option<&TeamName>,
     ) -> Result<BTreeSet<ContainerId>, Error> {
-        let (cluster, mut outdated, mut written) =
-            (self.core.cluster(), BTreeSet::new(), Vec::new());
+        let cluster = self.core.cluster();
+        let mut outdated = BTreeSet::new();
+        let mut written = Vec::new();
         for (container, mount) in changed {
             // If the node does not respond, the create reports that.
             if mount.pushes_edits

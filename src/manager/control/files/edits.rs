@@ -40,7 +40,8 @@ impl Files {
             let host = self.data_host(volume)?;
             let _lock = self.lock(Item::Copy(host.info.id, volume.to_owned())).await;
             let helper = self.open_volume(&host, volume).await?;
-            let (base, wanted) = (self.base_in(&helper).await?, self.manifest(upload).await?);
+            let base = self.base_in(&helper).await?;
+            let wanted = self.manifest(upload).await?;
             let merge = edits::merge(&base, &wanted, read_edited(&helper, &base, &wanted).await?);
             if !is_dry_run && (merge.base.is_some() || !merge.writes.is_empty()) {
                 self.check_stays_on(&host, volume)?;
@@ -97,7 +98,8 @@ impl Files {
             return Ok(edits.count > 0);
         }
         let helper = self.open_volume(&self.data_host(volume)?, volume).await?;
-        let (base, mut is_applicable) = (self.base_in(&helper).await?, false);
+        let base = self.base_in(&helper).await?;
+        let mut is_applicable = false;
         for path in &edits.paths {
             if !is_applicable && let Some(entry) = base.get(path) {
                 is_applicable = helper.find(path, entry.size()).await?.has(&entry.content);

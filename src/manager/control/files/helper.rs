@@ -247,7 +247,8 @@ impl Helper {
         if !update.is_repeatable {
             return Box::pin(self.write_staged(&entries, source, &records)).await;
         }
-        let ((mut writer, body), content) = (Writer::new(), self.path("content"));
+        let (mut writer, body) = Writer::new();
+        let content = self.path("content");
         let writing = async move {
             let to = &mut writer;
             write_header(to, &self.directory, &root_owned(0o700, Content::Directory)).await?;

@@ -115,7 +115,8 @@ impl Files {
                 Some(_) => Refresh::Never,
             };
             let mounts = self.mounts_of(placement).await?;
-            let (term, mut copies) = (self.core.term(), VolumeCopy::of_mounts(&mounts));
+            let term = self.core.term();
+            let mut copies = VolumeCopy::of_mounts(&mounts);
             copies.retain(|volume, copy| {
                 let complete = term.files.complete.get(host.info.id, volume);
                 let is_current =
@@ -144,7 +145,8 @@ impl Files {
         manifest: &Manifest,
         mut source: Source,
     ) -> Result<(), Error> {
-        let (host, volume) = (self.host(node)?, Storage::Config.volume(id));
+        let host = self.host(node)?;
+        let volume = Storage::Config.volume(id);
         let _lock = self.lock(Item::Copy(node, volume.clone())).await;
         self.create_volume(&host, &volume, &Origin::default())
             .await?;
@@ -169,7 +171,8 @@ impl Files {
 
     /// Copies a stored upload to a node.
     pub(super) async fn ensure_stored_on(&self, node: NodeId, id: Digest) -> Result<(), Error> {
-        let (host, volume) = (self.host(node)?, Storage::Config.volume(id));
+        let host = self.host(node)?;
+        let volume = Storage::Config.volume(id);
         let copy = VolumeCopy {
             origin: &Origin::default(),
             upload: Some(id),
@@ -195,7 +198,8 @@ impl Files {
         refresh: Refresh,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (term, node) = (self.core.term(), host.info.id);
+            let term = self.core.term();
+            let node = host.info.id;
             for batch in Vec::from_iter(copies.keys().copied()).chunks(BATCH) {
                 let _locks = self.lock_volumes(node, batch).await;
                 for (volume, helper) in batch.iter().zip(self.open_volumes(host, batch).await?) {

@@ -68,10 +68,8 @@ impl Files {
         host.volumes().copies.get(&base)?;
         let copyable = on_node::copyable(wanted, stored)?;
         let copying = async {
-            let (base, directory) = (
-                directory_of(host, &base).await?,
-                directory_of(host, volume).await?,
-            );
+            let base = directory_of(host, &base).await?;
+            let directory = directory_of(host, volume).await?;
             let input = on_node::copy_input(&copyable).map_err(failed)?;
             helper.mark_incomplete().await?;
             let output = self
@@ -155,7 +153,8 @@ async fn run_container(
 }
 
 fn archive_of(input: &[u8]) -> std::io::Result<Vec<u8>> {
-    let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
     header.set_size(input.len() as u64);
     header.set_mode(0o600);
     header.set_uid(0);

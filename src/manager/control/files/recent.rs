@@ -22,7 +22,8 @@ impl<T: Copy> Recent<T> {
     }
 
     pub(super) fn note(&self, node: NodeId, volume: &str, value: T) {
-        let (mut all, now) = (self.0.lock(), clock::instant());
+        let mut all = self.0.lock();
+        let now = clock::instant();
         if all.len().is_multiple_of(PRUNE_STEP) {
             all.retain(|_, (at, _)| now < *at + LIFETIME);
         }

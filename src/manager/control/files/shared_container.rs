@@ -35,7 +35,8 @@ impl Files {
         binds: BTreeSet<String>,
     ) -> Result<Arc<SharedContainer>, Error> {
         let (label, in_use) = self.new_label();
-        let (label, config) = (&label, &json!({"Binds": binds}));
+        let label = &label;
+        let config = &json!({"Binds": binds});
         let create = |image: String| async move {
             let creating = HelperContainer::create(host, &image, label, config.clone());
             (host.within(TIMEOUT, creating).await, image)
@@ -101,7 +102,8 @@ impl Deref for SharedContainer {
 impl Drop for SharedContainer {
     fn drop(&mut self) {
         if let Some(image) = self.image.take() {
-            let (host, container) = (Arc::clone(&self.host), self.id.to_string());
+            let host = Arc::clone(&self.host);
+            let container = self.id.to_string();
             spawn_detached(tracing::debug_span!("helper"), async move {
                 remove(&host, &container, &image).await
             });

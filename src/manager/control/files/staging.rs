@@ -39,7 +39,8 @@ impl Helper {
         source: &mut Source,
         records: &[(&str, Vec<u8>)],
     ) -> Result<(), Error> {
-        let ((mut writer, body), staging) = (Writer::new(), self.path(STAGING));
+        let (mut writer, body) = Writer::new();
+        let staging = self.path(STAGING);
         let writing = async move {
             let to = &mut writer;
             // An engine removes a directory to put a file in its place.

@@ -282,7 +282,9 @@ impl Files {
             writer.finish().await
         };
         let storing = async {
-            let (mut reader, mut chunk, mut count) = (Reader::new(body), Vec::new(), 0);
+            let mut reader = Reader::new(body);
+            let mut chunk = Vec::new();
+            let mut count = 0;
             loop {
                 let part = reader.next((CHUNK_BYTES - chunk.len()) as u64).await?;
                 chunk.extend_from_slice(part.as_deref().unwrap_or_default());
@@ -313,7 +315,8 @@ impl Files {
     }
 
     fn chunks(&self, upload: &Upload) -> Reader {
-        let (core, id) = (Arc::clone(&self.core), upload.id);
+        let core = Arc::clone(&self.core);
+        let id = upload.id;
         let chunks = stream::iter(upload.chunks.clone())
             .enumerate()
             .then(move |(index, chunk)| {

@@ -34,7 +34,8 @@ impl Files {
         since: Instant,
     ) -> BoxFuture<'a, Result<BTreeSet<String>, Error>> {
         Box::pin(async move {
-            let (cluster, mut written) = (self.core.cluster(), BTreeSet::new());
+            let cluster = self.core.cluster();
+            let mut written = BTreeSet::new();
             let mut by_node = BTreeMap::<NodeId, BTreeMap<&str, &Origin>>::new();
             for mount in mounts {
                 let volume = &mount.volume;
@@ -155,7 +156,9 @@ impl Files {
         host: &Arc<Host>,
         volumes: &[(&str, &Origin)],
     ) -> Result<Vec<String>, Error> {
-        let (node, mut existing, mut written) = (host.info.id, Vec::new(), Vec::new());
+        let node = host.info.id;
+        let mut existing = Vec::new();
+        let mut written = Vec::new();
         for (volume, origin) in volumes {
             // A helper would create it, without its labels.
             if host

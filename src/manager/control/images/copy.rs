@@ -82,14 +82,16 @@ impl Copier {
 
     /// Compares the image with those on the target. Returns `None` if the whole image has to be sent.
     async fn select(&self, copy: &ImageCopy<'_>) -> Option<Selection> {
-        let (source, target) = (copy.origin.host.facts(), copy.target.facts());
+        let source = copy.origin.host.facts();
+        let target = copy.target.facts();
         let names_by_digest = source.window.max >= NAMES_BY_DIGEST;
         if target.images_in_containerd
             && !(names_by_digest && target.window.max >= REPORTS_AVAILABILITY)
         {
             return None;
         }
-        let (image, present) = (copy.image, copy.target.images());
+        let image = copy.image;
+        let present = copy.target.images();
         // The target would give it another ID, so the result could not be verified.
         if source.images_in_containerd != target.images_in_containerd
             && image.ids.contains(&copy.origin.name)
@@ -190,7 +192,8 @@ impl ImageCopy<'_> {
     /// Returns true if the target has the image with all its layers. The classic store checks each layer's digest during the load.
     /// containerd's store accepts an archive with missing layers, and stores the others by their digests.
     async fn is_complete(&self, layers: &[String]) -> bool {
-        let (host, name) = (self.target, &self.origin.name);
+        let host = self.target;
+        let name = &self.origin.name;
         if !host.facts().images_in_containerd {
             return layers_on(host, name).await.is_some_and(|it| it == layers);
         }

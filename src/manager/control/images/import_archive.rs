@@ -49,7 +49,8 @@ struct Image {
 impl Rewriter {
     /// Takes the next bytes of the archive, and returns those to pass on.
     pub(super) fn push(&mut self, bytes: Bytes) -> io::Result<Vec<Bytes>> {
-        let (mut input, mut output) = (&bytes[..], Vec::new());
+        let mut input = &bytes[..];
+        let mut output = Vec::new();
         while let Some(event) = self.splitter.next(&mut input).map_err(invalid)? {
             match (event, &self.content) {
                 (Event::Entry(entry), _) => output.extend(self.begin_entry(&entry)?),
@@ -166,14 +167,16 @@ mod tests {
     }
 
     fn rewritten(archive: &[u8], chunk: usize) -> io::Result<Vec<(String, String)>> {
-        let (mut rewriter, mut output) = (Rewriter::default(), Vec::new());
+        let mut rewriter = Rewriter::default();
+        let mut output = Vec::new();
         for part in archive.chunks(chunk) {
             output.extend(rewriter.push(Bytes::copy_from_slice(part))?.concat());
         }
         output.extend(rewriter.finish("shop/web:1")?);
         let mut archive = tar::Archive::new(&output[..]);
         let entries = archive.entries()?.map(|entry| {
-            let (mut entry, mut content) = (entry?, String::new());
+            let mut entry = entry?;
+            let mut content = String::new();
             entry.read_to_string(&mut content)?;
             Ok((entry.path()?.display().to_string(), content))
         });
@@ -182,7 +185,8 @@ mod tests {
 
     #[test]
     fn only_blobs_and_one_name_are_passed_on() {
-        let (config, layer) = (blob('a'), blob('b'));
+        let config = blob('a');
+        let layer = blob('b');
         let image = |tag: &str| {
             format!(r#"{{"Config":"{config}","Layers":["{layer}"],"RepoTags":["{tag}"]}}"#)
         };

@@ -57,7 +57,8 @@ impl Filter {
 
     /// Takes the next bytes of a read, and returns those to pass on.
     pub(super) fn push(&mut self, bytes: &Bytes) -> io::Result<Vec<Bytes>> {
-        let (mut input, mut output) = (&bytes[..], Vec::new());
+        let mut input = &bytes[..];
+        let mut output = Vec::new();
         while !self.is_complete()
             && let Some(event) = self.splitter.next(&mut input).map_err(io::Error::other)?
         {
@@ -84,7 +85,8 @@ impl Filter {
         let images: Vec<ManifestItem> = serde_json::from_slice(&self.manifest).unwrap_or_default();
         let layers = images.into_iter().next().map(|image| image.layers);
         self.missing = Some(self.selection.resolve(layers.unwrap_or_default()));
-        (self.splitter, self.entries) = (Splitter::default(), 0);
+        self.splitter = Splitter::default();
+        self.entries = 0;
         let held = std::mem::take(&mut self.held).into_iter();
         let needed = held.filter(|(path, _)| !self.selection.is_shared(path));
         let mut output: Vec<_> = needed.map(|(_, bytes)| bytes.into()).collect();
@@ -106,10 +108,8 @@ impl Filter {
         if self.entries > MAX_ENTRIES {
             return Err(io::Error::other("the image's archive has too many files"));
         }
-        let (path, size) = (
-            String::from_utf8_lossy(&entry.path).into_owned(),
-            entry.size,
-        );
+        let path = String::from_utf8_lossy(&entry.path).into_owned();
+        let size = entry.size;
         let treatment = match &self.missing {
             Some(missing) if missing.contains(&path) => Treatment::Send,
             Some(_) => Treatment::Omit,
@@ -162,7 +162,8 @@ impl Filter {
 }
 
 fn header_of(entry: &Entry) -> io::Result<Bytes> {
-    let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
+    let mut builder = Builder::new(Vec::new());
+    let mut header = Header::new_gnu();
     header.set_entry_type(entry.kind);
     header.set_mode(entry.mode);
     header.set_size(entry.size);
@@ -212,7 +213,8 @@ mod tests {
     fn files(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
         let mut archive = tar::Archive::new(archive);
         let read = |entry: io::Result<tar::Entry<'_, _>>| {
-            let (mut entry, mut content) = (entry.unwrap(), Vec::new());
+            let mut entry = entry.unwrap();
+            let mut content = Vec::new();
             entry.read_to_end(&mut content).unwrap();
             (entry.path().unwrap().display().to_string(), content)
         };
@@ -229,7 +231,9 @@ mod tests {
             bytes: LARGE as u64,
         };
         let selection = Selection::new(layers, LARGE as u64, base, [].into()).unwrap();
-        let (mut filter, mut output, mut count) = (Filter::new(selection), Vec::new(), 0);
+        let mut filter = Filter::new(selection);
+        let mut output = Vec::new();
+        let mut count = 0;
         while !filter.is_complete() {
             for part in reads[count].chunks(chunk) {
                 output.extend(filter.push(&Bytes::copy_from_slice(part))?.concat());
@@ -260,7 +264,8 @@ mod tests {
     #[test]
     fn a_truncated_read_fails() {
         let archive = archive(LARGE);
-        let (whole, cut) = (&archive[..], &archive[..LARGE + 100 * BLOCK]);
+        let whole = &archive[..];
+        let cut = &archive[..LARGE + 100 * BLOCK];
         for reads in [[cut, whole], [whole, cut], [whole, &[0; 2 * BLOCK]]] {
             assert!(filtered(reads, usize::MAX).is_err());
         }

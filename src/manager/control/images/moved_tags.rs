@@ -151,7 +151,9 @@ impl Images {
                 let images = host.images();
                 let local = images.named(&tag).map(|image| &image.id);
                 if let Some(former) = local.filter(|local| before.contains(local.as_str())) {
-                    let (node, tag, former) = (*node, tag.clone(), former.clone());
+                    let node = *node;
+                    let tag = tag.clone();
+                    let former = former.clone();
                     having.push((host, StaleTag { node, tag, former }));
                 }
             }

@@ -31,9 +31,11 @@ impl Images {
             return;
         }
         let span = tracing::info_span!(parent: None, "prefetch", image = reference);
-        let (images, reference) = (Arc::clone(self), reference.to_owned());
+        let images = Arc::clone(self);
+        let reference = reference.to_owned();
         term.tasks.spawn_until_stopped(span, async move {
-            let (images, reference) = (&images, &reference);
+            let images = &images;
+            let reference = &reference;
             let caller = &images.core.as_caller();
             let transfers = stream::iter(hosts).for_each_concurrent(MAX_CONCURRENCY, |host| async move {
                 if let Err(error) = images.ensure_image(reference, &host, caller).await {

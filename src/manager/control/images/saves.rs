@@ -78,7 +78,8 @@ impl Saves {
         let readers = all.entry(key.clone()).or_default();
         readers.push(sender);
         if readers.len() == 1 {
-            let (saves, origin) = (Arc::clone(self), origin.clone());
+            let saves = Arc::clone(self);
+            let origin = origin.clone();
             let span = tracing::debug_span!("image save", name = origin.name);
             spawn_detached(span, async move {
                 let gathering = Duration::from_millis(origin.bytes >> 20).min(MAX_GATHERING);
@@ -160,7 +161,8 @@ mod tests {
         let channels = pauses.iter().map(|_| mpsc::channel(BUFFERED_PARTS));
         let (senders, receivers): (Vec<_>, Vec<_>) = channels.unzip();
         let read = |(receiver, pause): (_, &u64)| {
-            let (mut save, pause) = (Save(receiver), Duration::from_secs(*pause));
+            let mut save = Save(receiver);
+            let pause = Duration::from_secs(*pause);
             async move {
                 tokio::time::sleep(pause).await;
                 let mut count = 0;

@@ -288,7 +288,8 @@ impl Images {
             .tag_before(tag)
             .is_none_or(|it| !image.ids.contains(&it.image))
         {
-            let (mut notes, now) = (self.core.image_notes.lock(), clock::now());
+            let mut notes = self.core.image_notes.lock();
+            let now = clock::now();
             for node in &image.holders {
                 image
                     .ids

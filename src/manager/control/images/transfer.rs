@@ -160,7 +160,8 @@ impl Images {
                         sent: Arc::clone(&sent),
                     });
                     let images = Arc::clone(self);
-                    let (image, host) = (image.clone(), Arc::clone(host));
+                    let image = image.clone();
+                    let host = Arc::clone(host);
                     let span = tracing::info_span!("image transfer", image = image.id, node = %host.info.name);
                     spawn_detached(span, async move {
                         let guard = TransferGuard { images, key };

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn failing_job_backs_off() {
-        let (mut attempts, node) = (Attempts::default(), NodeId::from_bytes([1; 16]));
+        let mut attempts = Attempts::default();
+        let node = NodeId::from_bytes([1; 16]);
         let job = Job::ConfirmVolumes;
         let began = flotilla_runtime::clock::instant();
         let at = |seconds| began + Duration::from_secs(seconds);

@@ -38,7 +38,8 @@ impl Core {
     /// Returns the actions for an object, from the expected state and the observations.
     pub(crate) fn actions(&self, term: &Term, key: Key) -> Vec<Action> {
         let cluster = term.log.expected();
-        let (in_use, stale_tags) = (term.containers.in_use.lock(), term.images.stale_tags.lock());
+        let in_use = term.containers.in_use.lock();
+        let stale_tags = term.images.stale_tags.lock();
         let unschedulable = term.services.unschedulable.lock();
         let mut backlogs = term.reconciler.backlogs.lock();
         let progress = Progress {

@@ -26,7 +26,8 @@ impl Core {
     /// Watches the system's clock until the manager stops.
     pub(crate) async fn follow_clock(self: Arc<Self>) {
         clock::ignore_jumps();
-        let (mut jumped, mut was_skewed) = (None, false);
+        let mut jumped = None;
+        let mut was_skewed = false;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let leads =
@@ -76,10 +77,8 @@ impl Core {
     pub(crate) async fn adopt_time(&self, raft_term: u64) -> bool {
         let ahead = self.ahead_of_leader();
         if let Some(ahead) = ahead.filter(|_| self.cluster().feature_level() >= TIME_CHANGES) {
-            let (term, to) = (
-                Term::new(self.store.clone(), Some(raft_term), &self.metrics),
-                clock::now(),
-            );
+            let term = Term::new(self.store.clone(), Some(raft_term), &self.metrics);
+            let to = clock::now();
             let is_set = self
                 .set_time(&term, to.checked_sub(ahead).unwrap_or(to), to)
                 .await;
@@ -136,7 +135,8 @@ impl Core {
 
     /// Without this, nothing would be due until this manager's clock has caught up with that of an earlier leader.
     async fn rewind_to_own_clock(&self) {
-        let (latest, now) = (self.cluster().now(), clock::now());
+        let latest = self.cluster().now();
+        let now = clock::now();
         let behind = latest.duration_since(now);
         if behind > MAX_STEP {
             let seconds = behind.as_secs();

@@ -45,7 +45,8 @@ impl Periodic for FailedTaskLogs<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let (cluster, now) = (self.core.cluster(), clock::now());
+        let cluster = self.core.cluster();
+        let now = clock::now();
         if self.core.monitoring_term().is_none() {
             return Ok(());
         }

@@ -152,7 +152,8 @@ impl Core {
 
     /// Returns true if the last batch must be repeated.
     fn has_open_batch(&self) -> bool {
-        let (mut unstored, cluster) = (self.history.lock(), self.cluster());
+        let mut unstored = self.history.lock();
+        let cluster = self.cluster();
         unstored
             .batch
             .take_if(|it| cluster.last_history_batch() == Some(it.id));

@@ -25,7 +25,8 @@ const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 impl Manager {
     /// Starts the tasks that store the history and check disks.
     pub fn start_monitoring(&self) {
-        let (core, tasks) = (|| Arc::clone(&self.core), &self.core.tasks);
+        let core = || Arc::clone(&self.core);
+        let tasks = &self.core.tasks;
         self.core.is_monitoring.store(true, Ordering::Relaxed);
         tasks.spawn_until_stopped(info_span!("history"), core().derive_history());
         let core = core();

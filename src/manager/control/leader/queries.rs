@@ -36,7 +36,9 @@ impl Core {
             .as_mut()
             .zip(lose.and_then(NodeLossPlan::lost_node))
         {
-            let (term, voters, leads) = (self.term(), self.voters(), self.leader() == Leader::Me);
+            let term = self.term();
+            let voters = self.voters();
+            let leads = self.leader() == Leader::Me;
             self.view(|view| {
                 let statuses = leads.then(|| term.agents.keeper_statuses(view));
                 limit_loss(view, loss, node, &voters, statuses.as_ref());

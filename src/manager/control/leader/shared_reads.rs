@@ -52,7 +52,8 @@ impl Core {
             return;
         };
         let _following = self.fleet.shared_reads.follow();
-        let (mut body, mut lines) = (reply.into_body(), BytesMut::new());
+        let mut body = reply.into_body();
+        let mut lines = BytesMut::new();
         while lines.len() <= MAX_LINE_BYTES
             && let Some(Ok(frame)) = body.frame().await
         {

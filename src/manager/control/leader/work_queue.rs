@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn throttled_key_is_delayed_without_blocking_others() {
         let [large, small] = [1, 2].map(|number| Key::Service(ServiceId::from_number(number)));
-        let (queue, now) = (WorkQueue::default(), flotilla_runtime::clock::instant());
+        let queue = WorkQueue::default();
+        let now = flotilla_runtime::clock::instant();
         let at = |millis| now + Duration::from_millis(millis);
         queue.throttle(large, at(100));
         queue.add([large, small]);

@@ -128,7 +128,8 @@ impl Manager {
     /// Begins a term of leadership. Ends the previous one.
     pub fn begin_term(self: &Arc<Self>) {
         let term = self.core.replace_term();
-        let (manager, own_term) = (Arc::clone(self), Arc::clone(&term));
+        let manager = Arc::clone(self);
+        let own_term = Arc::clone(&term);
         let work = async move { manager.work_during(&own_term).await };
         let work = term.tasks.stopping().run(Box::pin(work)).map(drop);
         self.core.tasks.spawn(info_span!("term"), work);
@@ -167,7 +168,8 @@ impl Manager {
     /// client sees the containers of all responsive engines.
     pub fn connect_nodes(self: &Arc<Self>, given: Vec<Member>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (tasks, nodes) = (&self.core.tasks, || Arc::clone(&self.nodes));
+            let tasks = &self.core.tasks;
+            let nodes = || Arc::clone(&self.nodes);
             self.nodes.connect_all(given).await;
             if self.core.is_alone() {
                 let detecting = nodes().detect_cold_boot(self.core.cluster());

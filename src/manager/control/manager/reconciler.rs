@@ -260,7 +260,8 @@ impl Manager {
         if admission != Admission::Now {
             return false;
         }
-        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let manager = Arc::clone(self);
+        let term = Arc::clone(term);
         // A job may lead to another one. Nested spans without end would overflow the stack, so this span has no
         // parent.
         let span = tracing::info_span!(parent: None, "job", ?job);

@@ -41,7 +41,8 @@ impl Networks {
                 (Error::Engine(error), Some(network)) => lost(network, error),
                 (error, _) => error,
             })?;
-            let (name, id) = (own.name, own.engine_id.to_string());
+            let name = own.name;
+            let id = own.engine_id.to_string();
             joined.insert(reference.clone(), EngineNetwork { name, id });
         }
         Ok(joined)
@@ -159,10 +160,8 @@ impl Networks {
     /// Creates the network on the engine. Returns the status, which is `CONFLICT` if the engine has a network of that
     /// name.
     async fn create_copy(&self, host: &Host, network: &Network) -> Result<StatusCode, Error> {
-        let (id, cluster) = (
-            network.id.to_string(),
-            self.core.settings.cluster.to_string(),
-        );
+        let id = network.id.to_string();
+        let cluster = self.core.settings.cluster.to_string();
         let own = [
             (labels::NETWORK, &*id),
             (labels::CLUSTER, &*cluster),

@@ -43,7 +43,8 @@ impl Networks {
         host: &Host,
         networks: impl IntoIterator<Item = NetworkId>,
     ) -> Result<Vec<String>, flotilla_engine::Error> {
-        let (node, term) = (host.info.id, self.core.term());
+        let node = host.info.id;
+        let term = self.core.term();
         let cached = self.core.view(|view| {
             let switches = &view.inventory.switches;
             let switch = networks.into_iter().find_map(|id| switches.of(node, id))?;
@@ -72,7 +73,8 @@ impl Networks {
             .view(|view| overlay::switch_image(view, &host.observed()).cloned());
         let image = image.map_err(Error::conflict)?;
         let id = NetworkId::from_bytes(*container.as_bytes());
-        let (name, cluster) = (switch_name(id), self.core.settings.cluster.to_string());
+        let name = switch_name(id);
+        let cluster = self.core.settings.cluster.to_string();
         let body = redirect_body(&image.name(), &cluster, &container.to_string(), servers);
         let create = || host.create_container(Some(&name), body.to_string().into());
         let _lock = self.locks.lock_on(id, host.info.id).await;

@@ -43,7 +43,8 @@ impl Networks {
         host: &Arc<Host>,
         network: &Network,
     ) -> Result<ClusterNetwork, Error> {
-        let (id, node) = (network.id, host.info.id);
+        let id = network.id;
+        let node = host.info.id;
         // Lock even if the segment is complete: its removal may have begun before this container's reservation.
         let lock = self.locks.lock_on(id, node).await;
         // Another caller may have created or removed the segment during the wait.
@@ -155,7 +156,8 @@ impl Networks {
         overlay: &Overlay,
         labels: &[(&str, &str)],
     ) -> Result<Vec<u8>, Error> {
-        let (node, name) = (host.info.id, &network.name);
+        let node = host.info.id;
+        let name = &network.name;
         let division = SubnetLayout::of(overlay).zip(SubnetLayout::block_of(overlay, node));
         let (division, block) = division.ok_or_else(|| no_addresses(host, network))?;
         let mut own = overlay.clone();

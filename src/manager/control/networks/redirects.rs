@@ -181,7 +181,8 @@ impl Converging for NameServerRewrites<'_> {
         &(network, container): &Self::Object,
         target: &Target,
     ) -> Result<(), Error> {
-        let (fleet, redirects) = (&self.networks.core.fleet, &self.queue.redirects);
+        let fleet = &self.networks.core.fleet;
+        let redirects = &self.queue.redirects;
         let host = fleet
             .inventory
             .get(&container)

@@ -79,7 +79,8 @@ impl Round {
         else {
             return Vec::new();
         };
-        let (located, clients) = (overlay::located(view, id), self.clients(view, id));
+        let located = overlay::located(view, id);
+        let clients = self.clients(view, id);
         let mut by_node: BTreeMap<NodeId, Vec<&DnsClient>> = BTreeMap::new();
         for one in clients.iter() {
             by_node.entry(one.container.host.id).or_default().push(one);

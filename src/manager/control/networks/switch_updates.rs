@@ -76,7 +76,8 @@ impl UpdateTracker {
     fn begin(&self, switch: ContainerId, minimum: u64) -> u64 {
         let mut all = self.known.lock();
         let known = all.entry(switch).or_default();
-        (known.revision, known.content) = (minimum.max(known.revision.saturating_add(1)), None);
+        known.revision = minimum.max(known.revision.saturating_add(1));
+        known.content = None;
         known.revision
     }
 

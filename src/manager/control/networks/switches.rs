@@ -91,8 +91,10 @@ impl Periodic for SwitchPlanning<'_> {
 
 impl SwitchPlanning<'_> {
     fn plan(&self) {
-        let (core, queue) = (&self.networks.core, &self.term.networks.switches);
-        let (due, mut round) = (std::mem::take(&mut *queue.due.lock()), Round::default());
+        let core = &self.networks.core;
+        let queue = &self.term.networks.switches;
+        let due = std::mem::take(&mut *queue.due.lock());
+        let mut round = Round::default();
         for network in core.view(|view| round.with_resolvers(view, &due)) {
             if !core.view(|view| round.is_known(view, network)) {
                 let again = clock::deadline(POLL_INTERVAL);
@@ -122,11 +124,11 @@ impl SwitchPlanning<'_> {
 impl Networks {
     /// Updates switches and points containers at them, until the future is dropped.
     pub(crate) async fn maintain_switches(&self, term: &Term) {
-        let (networks, background, queue) = (self, &self.core.background, &term.networks.switches);
-        let (updates, rewrites) = (
-            SwitchUpdates::new(&self.core, &queue.updates),
-            NameServerRewrites { networks, queue },
-        );
+        let networks = self;
+        let background = &self.core.background;
+        let queue = &term.networks.switches;
+        let updates = SwitchUpdates::new(&self.core, &queue.updates);
+        let rewrites = NameServerRewrites { networks, queue };
         tokio::select! {
             biased;
             () = background.repeat(SwitchPlanning { networks, term }) => {}

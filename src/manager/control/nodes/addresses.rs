@@ -73,7 +73,8 @@ impl Nodes {
 
     /// Returns the nodes whose name is to be resolved now, and records that in `last_lookups`.
     fn due_for_lookup(&self, last_lookups: &mut BTreeMap<NodeId, Instant>) -> Vec<Arc<Host>> {
-        let (hosts, now) = (self.core.fleet.hosts(), clock::instant());
+        let hosts = self.core.fleet.hosts();
+        let now = clock::instant();
         last_lookups.retain(|node, _| hosts.contains_key(node));
         let mut due = Vec::new();
         for host in hosts.values().filter(|host| host.info.is_known_by_name()) {

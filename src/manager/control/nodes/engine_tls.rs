@@ -60,7 +60,8 @@ impl Nodes {
         host: &Host,
         done: &mut BTreeMap<NodeId, TlsContent>,
     ) {
-        let (node, endpoint) = (host.info.id, &host.info.endpoint);
+        let node = host.info.id;
+        let endpoint = &host.info.endpoint;
         let Endpoint::Tcp { tls: Some(dir), .. } = endpoint else {
             return;
         };

@@ -131,7 +131,8 @@ impl Nodes {
     }
 
     pub(super) fn update_outage(&self) {
-        let (cluster, is_alone) = (self.core.cluster(), self.core.is_alone());
+        let cluster = self.core.cluster();
+        let is_alone = self.core.is_alone();
         let own = cluster.node_of_manager(self.core.id()).map(|node| node.id);
         let hosts = self.core.fleet.hosts();
         let started_at = self.core.started_at();
@@ -141,7 +142,8 @@ impl Nodes {
             node.is_some_and(|node| node.is_down() && node.since < started_at)
         };
         self.core.fleet.inventory.update_outage(|node| {
-            let (id, health) = (node.info.id, &node.health);
+            let id = node.info.id;
+            let health = &node.health;
             let was_reached = hosts.get(&id).is_none_or(|host| host.is_synced());
             let is_own = own == Some(id) || matches!(node.info.endpoint, Endpoint::Unix(_));
             Contact {
@@ -203,7 +205,8 @@ impl Nodes {
         for waited in 1.. {
             tokio::time::sleep(interval).await;
             let needed = self.core.view(|view| {
-                let (outage, grace) = (&view.inventory.outage, view.policy().outage_grace);
+                let outage = &view.inventory.outage;
+                let grace = view.policy().outage_grace;
                 intervals_per_check(
                     outage.size(),
                     outage.remaining(host.info.id, grace, view.now),

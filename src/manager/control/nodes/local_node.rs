@@ -81,7 +81,8 @@ impl Nodes {
 
     /// Keeps the ports on which this manager listens recorded. Runs until it is cancelled.
     pub async fn keep_listeners_recorded(&self, ports: BTreeSet<u16>) {
-        let (manager, none) = (self.core.id(), BTreeSet::new());
+        let manager = self.core.id();
+        let none = BTreeSet::new();
         let is_outdated = |cluster: &Cluster| {
             cluster.feature_level() >= OWNERS
                 && *cluster.listeners().get(&manager).unwrap_or(&none) != ports

@@ -200,7 +200,8 @@ impl Nodes {
 
     /// Waits until the switches and ingresses know that a node is about to shut down.
     async fn until_rerouted(&self, node: NodeId) {
-        let (term, cluster) = (self.core.term(), self.core.cluster());
+        let term = self.core.term();
+        let cluster = self.core.cluster();
         let networks = cluster.networks().filter(|network| {
             let overlay = network.overlay.as_ref();
             overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))

@@ -131,10 +131,8 @@ impl Manager {
 
     async fn commit_removal(&self, node: NodeId, force: bool) -> Result<(), Error> {
         let term = self.core.term();
-        let (request, caller) = (
-            RequestId::from_bytes(clock::random_bytes()),
-            self.core.as_caller(),
-        );
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let caller = self.core.as_caller();
         // Decided in the order of the log, so that no new container gets in between.
         let decided = term.log.decide(|cluster| {
             let force = force || has_only_ended_tasks(cluster, node);

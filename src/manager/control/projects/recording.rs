@@ -75,7 +75,9 @@ impl Periodic for Recording<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let (projects, now, mut outcome) = (self.0, clock::instant(), Ok(()));
+        let projects = self.0;
+        let now = clock::instant();
+        let mut outcome = Ok(());
         projects
             .unrecorded
             .lock()
@@ -239,10 +241,8 @@ impl Projects {
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             let _lock = self.locks.lock(project.clone()).await;
-            let (cluster, noted) = (
-                self.core.cluster(),
-                self.unrecorded.lock().get(project).cloned(),
-            );
+            let cluster = self.core.cluster();
+            let noted = self.unrecorded.lock().get(project).cloned();
             if cluster.policy().keep_revisions.is_none()
                 || cluster.rollout(project).is_some()
                 || self.core.leader() != Leader::Me

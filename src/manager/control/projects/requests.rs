@@ -38,7 +38,8 @@ impl Projects {
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<RolloutPlan, Error>> {
         Box::pin(self.once(stack, rollout.id, async move {
-            let (StackRequest { mut target, files }, mut blobs) = (request, Vec::new());
+            let StackRequest { mut target, files } = request;
+            let mut blobs = Vec::new();
             for (kind, spec) in files {
                 let known = self
                     .core
@@ -77,7 +78,8 @@ impl Projects {
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<RolloutPlan, Error>> {
         Box::pin(self.once(project, rollout.id, async move {
-            let (is_recorded, cluster) = (self.record(project).await?, self.core.cluster());
+            let is_recorded = self.record(project).await?;
+            let cluster = self.core.cluster();
             let mut deploys = cluster.deploys_in(&project.name);
             if cluster.rollout(project).is_some()
                 || (!project.is_stack && deploys.any(|(_, member)| member.is_undecided()))
@@ -101,7 +103,8 @@ impl Projects {
             }
             rollout.restores = Some(revision.number);
             let specs = self.specs_of(revision).await?;
-            let (mut target, mut of_containers) = (Target::default(), Vec::new());
+            let mut target = Target::default();
+            let mut of_containers = Vec::new();
             if project.is_stack {
                 target = self
                     .core

@@ -39,7 +39,8 @@ impl Core {
                     error.to_string()
                 )
             });
-            let (name, at) = (container.name(), clock::now());
+            let name = container.name();
+            let at = clock::now();
             let step = |text| {
                 HistoryStep::KeepLog(Box::new(KeptLog {
                     project,
@@ -122,7 +123,8 @@ impl Periodic for Expiry<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let (cluster, now) = (self.core.cluster(), clock::instant());
+        let cluster = self.core.cluster();
+        let now = clock::instant();
         let gone = cluster
             .histories()
             .filter(|(project, _)| !cluster.is_deployed(project));

@@ -46,8 +46,10 @@ impl Periodic for Rollouts<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let (projects, core) = (self.projects, &self.projects.core);
-        let (cluster, mut outcome) = (core.cluster(), Ok(()));
+        let projects = self.projects;
+        let core = &self.projects.core;
+        let cluster = core.cluster();
+        let mut outcome = Ok(());
         for (service, command) in cluster.pre_deploys() {
             if let Some(next) =
                 core.view_of(&cluster, |view| pre_deploy::decide(view, *service, command))
@@ -144,10 +146,8 @@ impl Projects {
     }
 
     fn timeout_reason(&self, rollout: &Rollout, services: &[ServiceId]) -> String {
-        let (cluster, states) = (
-            self.core.cluster(),
-            self.core.view(|view| progress::describe(view, rollout)),
-        );
+        let cluster = self.core.cluster();
+        let states = self.core.view(|view| progress::describe(view, rollout));
         let line = |id: &ServiceId| {
             let name = &cluster.service(*id)?.name;
             let job = cluster.pre_deploy(*id).and_then(|command| command.job);
@@ -215,10 +215,8 @@ impl Projects {
     async fn start_job(&self, cluster: &Cluster, owner: &Service, run: u64) -> Result<(), Error> {
         let name = pre_deploy::job_name(&owner.name, owner.id);
         let spec = job_spec(&owner.spec.text, &name).map_err(Error::Rejected)?;
-        let (request, auth) = (
-            RequestId::from_bytes(clock::random_bytes()),
-            self.services.registry_auth(owner),
-        );
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let auth = self.services.registry_auth(owner);
         // The service need not be in a stack. Only the team matters for a new service.
         let scope = ProjectKey {
             name: owner.name.clone(),

@@ -49,7 +49,8 @@ impl Protector {
         caller: &Caller,
     ) -> Result<VolumeJob, Error> {
         self.ensure_recorded(&name, caller).await?;
-        let (this, term) = (Arc::clone(self), self.core.term());
+        let this = Arc::clone(self);
+        let term = self.core.term();
         self.begin_operation(async move {
             let snapshots = this.back_up_now(&term, &name, Some(request)).await?;
             Ok((snapshots, None))
@@ -67,7 +68,8 @@ impl Protector {
             .core
             .view(|view| request.target(view))
             .map_err(Error::conflict)?;
-        let (this, term) = (Arc::clone(self), self.core.term());
+        let this = Arc::clone(self);
+        let term = self.core.term();
         self.begin_operation(async move {
             let snapshot = this.restore_now(&term, &request, &target, &caller).await?;
             let node = this.core.view(|view| view.node_name(target.node));
@@ -86,9 +88,11 @@ impl Protector {
     ) -> Result<Vec<Snapshot>, Error> {
         let is_manual = request.is_some();
         let shared = term.protection.repository.read().await;
-        let (volume, repository) = (record(&self.core.cluster(), name)?, self.open_repository()?);
+        let volume = record(&self.core.cluster(), name)?;
+        let repository = self.open_repository()?;
         volume.checked_options().map_err(Error::conflict)?;
-        let (node, began) = (primary_of(&self.core.cluster(), &volume)?, clock::now());
+        let node = primary_of(&self.core.cluster(), &volume)?;
+        let began = clock::now();
         let mut sources = self.core.view(|view| backups::sources(view, &volume));
         if let Some(own) = sources.get_mut(name) {
             own.accepts_new_directory = request.is_some_and(|it| it.force);
@@ -202,11 +206,10 @@ impl Protector {
         is_manual: bool,
     ) -> Result<(), MaintenanceError> {
         let _guard = term.protection.maintenance.lock().await;
-        let (stored, now) = (
-            self.stored_repository()
-                .map_err(MaintenanceError::Repository)?,
-            clock::now(),
-        );
+        let stored = self
+            .stored_repository()
+            .map_err(MaintenanceError::Repository)?;
+        let now = clock::now();
         if stored.has_state && (is_manual || has_passed(now, stored.state_saved, STATE_INTERVAL)) {
             let saved = self.save_state(term, node, repository).await;
             saved.map_err(MaintenanceError::State)?;
@@ -258,10 +261,8 @@ impl Protector {
                 let chunks = chunks.map_err(|error| Error::Conflict(error.1.to_string()))?;
                 Ok((format!("{INBOX}/{prefix}-{number:08}"), chunks.concat()))
             });
-        let (host, volume) = (
-            self.rescheduler.host_of(node)?,
-            own_volume(&self.core.cluster_id().to_string()),
-        );
+        let host = self.rescheduler.host_of(node)?;
+        let volume = own_volume(&self.core.cluster_id().to_string());
         self.files.write_to_volume(&host, &volume, parts).await?;
         let job = Job::SaveState(repository.clone(), prefix, backups::state_retention());
         self.core.run_on_keeper(term, node, job).await?;

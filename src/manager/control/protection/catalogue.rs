@@ -73,7 +73,8 @@ impl Protector {
 
     async fn list_with(&self, job: impl FnOnce(Repository) -> Job) -> Result<Outcome, Error> {
         let repository = self.open_repository()?;
-        let (node, term) = (self.node_for(&repository.location)?, self.core.term());
+        let node = self.node_for(&repository.location)?;
+        let term = self.core.term();
         self.core.run_on_keeper(&term, node, job(repository)).await
     }
 }

@@ -140,10 +140,8 @@ impl Protector {
         caller: &Caller,
     ) -> Result<VolumeStatus, Error> {
         self.ensure_recorded(name, caller).await?;
-        let (term, request) = (
-            self.core.term(),
-            RequestId::from_bytes(clock::random_bytes()),
-        );
+        let term = self.core.term();
+        let request = RequestId::from_bytes(clock::random_bytes());
         let decide = |cluster: &Arc<Cluster>| {
             let before = record(cluster, name)?;
             let mut after = Volume::clone(&before);
@@ -217,7 +215,8 @@ impl Protector {
 }
 
 fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume) -> VolumeStatus {
-    let (name, state) = (&volume.spec.name, &term.protection);
+    let name = &volume.spec.name;
+    let state = &term.protection;
     let installation = volume
         .protection
         .installing

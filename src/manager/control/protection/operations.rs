@@ -59,10 +59,8 @@ impl Protector {
         &self,
         work: impl Future<Output = Result<Done, Error>> + Send + 'static,
     ) -> Result<VolumeJob, Error> {
-        let (term, id) = (
-            self.core.term(),
-            RequestId::from_bytes(clock::random_bytes()).to_string(),
-        );
+        let term = self.core.term();
+        let id = RequestId::from_bytes(clock::random_bytes()).to_string();
         term.ensure_current()?;
         let is_recent = |ended: &(Instant, _)| clock::instant() < ended.0 + RETENTION;
         term.protection
@@ -70,7 +68,8 @@ impl Protector {
             .lock()
             .retain(|_, it| it.as_ref().is_none_or(is_recent));
         term.protection.operations.lock().insert(id.clone(), None);
-        let (own, key) = (Arc::clone(&term), id.clone());
+        let own = Arc::clone(&term);
+        let key = id.clone();
         term.tasks.spawn_until_stopped(
             tracing::info_span!(parent: None, "volume job"),
             async move {

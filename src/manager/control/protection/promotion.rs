@@ -105,7 +105,8 @@ impl Protector {
             .map_err(Error::conflict)?;
             failover::check_copy_intact(name, &copy).map_err(Error::conflict)?;
         }
-        let (now, age) = (clock::now(), copy.age.unwrap_or_default());
+        let now = clock::now();
+        let age = copy.age.unwrap_or_default();
         if !options.request.dry_run {
             let found = Whereabouts {
                 promoted: Some(copy.pairing),
@@ -253,10 +254,8 @@ impl Protector {
             .map(|it| term.protection.promoting.mark(it.clone()))
             .collect();
         self.describe(term, candidate)?;
-        let (seal, cluster) = (
-            u64::from_le_bytes(clock::random_bytes()),
-            self.core.cluster(),
-        );
+        let seal = u64::from_le_bytes(clock::random_bytes());
+        let cluster = self.core.cluster();
         for name in volumes {
             let pairing = record(&cluster, name)?
                 .protection
@@ -312,7 +311,8 @@ impl Protector {
         because: MoveReason,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let (from, volumes) = (candidate.from, &candidate.group.volumes);
+        let from = candidate.from;
+        let volumes = &candidate.group.volumes;
         let specs = self.rescheduler.specs_on(from).await;
         let plan = loss_plan(from, MoveReason::Lost, &specs);
         // The standby may be about to remove an earlier volume with one of these names.

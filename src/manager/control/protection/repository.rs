@@ -36,7 +36,8 @@ impl Protector {
     ) -> Result<OpenedRepository, Error> {
         let request = &options.request;
         let invalid = |why: String| Error::Rejected(ApiError::bad_parameter(why));
-        let (term, text) = (self.core.term(), request.location.trim());
+        let term = self.core.term();
+        let text = request.location.trim();
         let keys = request
             .access_key
             .as_deref()

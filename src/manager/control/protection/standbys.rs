@@ -48,7 +48,8 @@ impl Protector {
                         copies::may_begin(view, statuses, node, name)
                     })
                 {
-                    let (previous, node) = (before.map(|it| it.pairing), Some(node));
+                    let previous = before.map(|it| it.pairing);
+                    let node = Some(node);
                     self.commit_step(term, name, ProtectionStep::SetStandby { previous, node })
                         .await?;
                     continue;

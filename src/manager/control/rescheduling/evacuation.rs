@@ -70,7 +70,8 @@ impl Rescheduler {
     /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
     /// may predate the latest change.
     pub(crate) fn evacuate(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
-        let (this, term) = (Arc::clone(self), Arc::clone(term));
+        let this = Arc::clone(self);
+        let term = Arc::clone(term);
         Arc::clone(&term).spawn_pass(Pass::Evacuation(node), async move {
             match this.move_all(&term, node, because).await {
                 Ok(departures) => {

@@ -61,7 +61,8 @@ impl Rescheduler {
             let fresh: Vec<_> = fresh
                 .filter_map(|(request, _)| before.placement(*request))
                 .collect();
-            let (mut plans, mut specs) = (Vec::new(), BTreeMap::new());
+            let mut plans = Vec::new();
+            let mut specs = BTreeMap::new();
             for node in fresh.iter().map(|it| it.node).collect::<BTreeSet<_>>() {
                 let there = self.specs_on(node).await;
                 plans.push(loss_plan(node, MoveReason::Planned, &there));
@@ -101,7 +102,8 @@ impl Rescheduler {
 
     /// Returns the placement if its engine confirms that no files were copied into the container.
     async fn if_unchanged<'a>(&self, placement: &'a Placement) -> Option<&'a Placement> {
-        let (host, id) = (self.core.fleet.host(&placement.node)?, placement.container?);
+        let host = self.core.fleet.host(&placement.node)?;
+        let id = placement.container?;
         let changes = host
             .within(CHANGES_TIMEOUT, host.container_changes(&id))
             .await

@@ -123,7 +123,8 @@ impl Rescheduler {
     /// Loads the create specs of the containers on the most loaded nodes.
     fn load_candidates(&self) -> BoxFuture<'_, Candidates> {
         Box::pin(async move {
-            let (mut plans, mut create_specs) = (Vec::new(), BTreeMap::new());
+            let mut plans = Vec::new();
+            let mut create_specs = BTreeMap::new();
             for node in self.core.view(scheduler::nodes_to_relieve) {
                 let there = self.specs_on(node).await;
                 let bodies = there.iter();

@@ -168,11 +168,10 @@ impl Rescheduler {
         placement: &Placement,
         spec: &CreateSpec,
     ) -> Result<(), Error> {
-        let (request, again) = (
-            placement.request,
-            RequestId::from_bytes(clock::random_bytes()),
-        );
-        let (job, next) = (Job::Recreate(request), Job::Recreate(again));
+        let request = placement.request;
+        let again = RequestId::from_bytes(clock::random_bytes());
+        let job = Job::Recreate(request);
+        let next = Job::Recreate(again);
         let now = clock::instant();
         term.reconciler
             .attempts
@@ -261,7 +260,8 @@ impl Rescheduler {
                 .view(|view| networks::joins_on_recreate(view, &wanted, placement)),
             foreign: None,
         };
-        let (name, request) = (&placement.name, placement.request);
+        let name = &placement.name;
+        let request = placement.request;
         let outcome = self
             .containers
             .prepare_and_create(&input, name, request, &choice, host);

@@ -63,7 +63,8 @@ impl Services {
 
     /// Sends the image of an update to the nodes of later batches, when its first task is placed.
     pub(super) fn prefetch_image(&self, term: &Term, waiting: &Waiting) {
-        let (service, spec) = (&waiting.service, &waiting.spec);
+        let service = &waiting.service;
+        let spec = &waiting.spec;
         let is_updating = |it: &Service| {
             it.update
                 .as_ref()

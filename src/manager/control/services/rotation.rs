@@ -151,7 +151,8 @@ impl Services {
         if is_repeated && order.is_restarting {
             return Err(failed());
         }
-        let (mut running, mut missed) = (order.running, Vec::new());
+        let mut running = order.running;
+        let mut missed = Vec::new();
         while running.len() > 1
             && let Some(first) = running.pop()
         {

@@ -100,7 +100,8 @@ fn step(need: Need, latest: Option<(Timestamp, Progress)>) -> Step {
 impl Services {
     /// Pulls the image of a task if it is a tag that a node already has, and waits for that as long as the task may.
     pub(super) async fn refresh_tag(self: &Arc<Self>, term: &Term, waiting: &Waiting) {
-        let (service, task) = (&waiting.service, &waiting.task);
+        let service = &waiting.service;
+        let task = &waiting.task;
         let Some(image) = self.core.image(&waiting.spec.task.container.image) else {
             return;
         };

@@ -91,10 +91,8 @@ impl Services {
         let Some(known) = WithFiles::find(&self.core.cluster(), placement) else {
             return Ok(body);
         };
-        let (task, cluster) = (
-            known.task.id.to_string(),
-            self.core.cluster_id().to_string(),
-        );
+        let task = known.task.id.to_string();
+        let cluster = self.core.cluster_id().to_string();
         let body = task_files::with_mounts(&body, &known.files(), &task, &cluster);
         body.map_err(|error| Error::Conflict(error.message))
     }

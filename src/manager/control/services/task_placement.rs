@@ -88,10 +88,12 @@ impl Services {
         service: ServiceId,
         tasks: Vec<TaskId>,
     ) {
-        let (this, term) = (Arc::clone(self), Arc::clone(term));
+        let this = Arc::clone(self);
+        let term = Arc::clone(term);
         Arc::clone(&term).spawn_pass(Pass::Placement(service), async move {
             let tried = futures_util::stream::iter(tasks).map(|task| {
-                let (this, term) = (&this, &term);
+                let this = &this;
+                let term = &term;
                 async move { (task, this.place_task(term, service, task).await) }
             });
             let begun = clock::instant();
@@ -188,7 +190,8 @@ impl Services {
         request: RequestId,
     ) -> Result<Proposal, Error> {
         let image = self.image_for_task(&waiting.spec.task.container.image);
-        let (image, caller) = (image.as_deref(), self.core.as_caller());
+        let image = image.as_deref();
+        let caller = self.core.as_caller();
         let (mut reserved, body) = self.core.schedule_on(term, cluster, |scheduler, view| {
             self.core.with_random(|random| {
                 scheduler.place_task(view, waiting, image, (request, &caller), random)

@@ -11,7 +11,9 @@ fn file_header(size: usize) -> tar::Header {
 
 /// Returns each complete entry with its content.
 fn entries(archive: &[u8], piece_bytes: usize) -> Result<Vec<(Entry, Vec<u8>)>, BadArchive> {
-    let (mut splitter, mut current, mut all) = (Splitter::default(), None, Vec::new());
+    let mut splitter = Splitter::default();
+    let mut current = None;
+    let mut all = Vec::new();
     for mut piece in archive.chunks(piece_bytes) {
         while let Some(event) = splitter.next(&mut piece)? {
             match event {

@@ -60,7 +60,8 @@ impl Volumes {
         if is_everywhere || is_anonymous(name) {
             return Ok(());
         }
-        let (node, names) = (host.info.id, vec![name.to_owned()]);
+        let node = host.info.id;
+        let names = vec![name.to_owned()];
         self.core
             .commit(Command::SupersedeVolumes { node, names })
             .await?;

@@ -228,7 +228,8 @@ impl Volumes {
         wanted: &Create<'_>,
         node: NodeId,
     ) -> Result<(), Error> {
-        let (term, cluster) = (self.core.term(), self.core.cluster());
+        let term = self.core.term();
+        let cluster = self.core.cluster();
         let until = term.began + STRAY_REMOVAL_GRACE;
         let is_at_risk = |name: &str| {
             let watch = stray_volumes::volume_watch(&cluster, node, name);
@@ -311,7 +312,8 @@ impl Volumes {
             if let Some(host) = down.first().filter(|_| !removal.force) {
                 host.ready()?;
             }
-            let (mut gone, mut had_it) = (Vec::new(), !down.is_empty() || up.is_empty());
+            let mut gone = Vec::new();
+            let mut had_it = !down.is_empty() || up.is_empty();
             let mut due: Vec<_> = down.iter().map(|host| host.info.id).collect();
             let mut unanswered = None;
             let mut outcome = Ok(VolumeRemoval::Done);
@@ -482,7 +484,8 @@ impl Volumes {
     /// commands, so the engine is queried while no volume can be created there. A volume that a late removal of a stray
     /// may have hit is recreated instead.
     pub(crate) async fn confirm_volumes(&self, host: &Host) -> Result<(), JobError> {
-        let (term, caller) = (self.core.term(), Caller::manager(self.core.me));
+        let term = self.core.term();
+        let caller = Caller::manager(self.core.me);
         let _guard = self.locks.for_removal(host.info.id).await;
         let listed = host.within(LIST_TIMEOUT, host.list_volumes()).await?;
         let invalid = || host.client.invalid_response("not a list of volumes");
@@ -497,7 +500,8 @@ impl Volumes {
                 continue;
             }
             tracing::info!(volume = name, "a volume was removed on its engine");
-            let (node, record) = (host.info.id, cluster.volume(&name));
+            let node = host.info.id;
+            let record = cluster.volume(&name);
             let is_held = record.is_some_and(|it| it.is_protected() && it.primary() == Some(node));
             let forgotten = match is_held && cluster.feature_level() >= VOLUME_RECOVERY {
                 true => self

@@ -54,7 +54,8 @@ impl Volumes {
         host: &Host,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let (name, chosen) = (spec.name.clone(), host.info.id);
+        let name = spec.name.clone();
+        let chosen = host.info.id;
         let Err(hold) = volume_holds::check(&self.core.cluster(), &name) else {
             return Ok(());
         };
@@ -90,7 +91,8 @@ impl Volumes {
         if !is_expected || host.volumes().has(name) {
             return Ok(());
         }
-        let (node, volume) = (host.info.name.to_string(), name.to_owned());
+        let node = host.info.name.to_string();
+        let volume = name.to_owned();
         let has_standby = flotilla_state::protection::standby_of(&cluster, name).is_some();
         match host
             .within(LIST_TIMEOUT, host.inspect_volume(&volume))

@@ -76,18 +76,18 @@ fn shop() -> World {
         reserved.claim = Resources::new(1_000_000_000, 4 * GIB);
         world.starts(reserved, item.clone());
     }
-    (item["Id"], item["Names"]) = (
-        json!(ContainerId::from_bytes([3; 32])),
-        json!(["/shop-mail-1"]),
-    );
-    (item["State"], item["Status"]) = (json!("exited"), json!("Exited (3) 5 minutes ago"));
+    item["Id"] = json!(ContainerId::from_bytes([3; 32]));
+    item["Names"] = json!(["/shop-mail-1"]);
+    item["State"] = json!("exited");
+    item["Status"] = json!("Exited (3) 5 minutes ago");
     world.lists_container(1, &item);
     world
 }
 
 /// The same with a service of three replicas: one has failed, two wait.
 fn with_service() -> World {
-    let (mut world, service) = (shop(), ServiceId::from_number(1));
+    let mut world = shop();
+    let service = ServiceId::from_number(1);
     world.apply(Command::RaiseFeatureLevel {
         level: FEATURE_LEVEL,
     });
@@ -183,10 +183,8 @@ fn decision() -> Decision {
 }
 
 fn loss() -> Loss {
-    let (moved, stranded) = (
-        json!({"Container": "web", "Node": "host1"}),
-        json!({"Container": "db", "Why": "volume data is there"}),
-    );
+    let moved = json!({"Container": "web", "Node": "host1"});
+    let stranded = json!({"Container": "db", "Why": "volume data is there"});
     serde_json::from_value(json!({"Node": "host2", "Movable": [moved], "Stranded": [stranded]}))
         .unwrap()
 }
@@ -358,7 +356,8 @@ fn api_responses_render_as_lists() {
 fn live_updates_contain_only_changed_parts() {
     let page =
         |used| shop().view(|view| overview::page(view, &Search::default(), &[], None, &|_| used));
-    let (before, now) = (page(None), page(Some(Resources::ZERO)));
+    let before = page(None);
+    let now = page(Some(Resources::ZERO));
     let ids = |before| Vec::from_iter(now.changed_since(before).map(|part| part.id));
     assert_eq!(ids(None), ["headline", "nodes", "pager"]);
     assert_eq!(ids(Some(&before)), ["nodes"]);

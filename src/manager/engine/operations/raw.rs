@@ -203,7 +203,8 @@ impl Host {
 }
 
 fn archive_call(method: Method, container: Name<'_>, path: &str) -> EngineCall {
-    let (container, query) = (escape(container), parameter("path", path));
+    let container = escape(container);
+    let query = parameter("path", path);
     EngineCall {
         method,
         ..EngineCall::get(format!("/containers/{container}/archive?{query}"))

@@ -27,7 +27,8 @@ struct Engine {
 impl Engine {
     /// Responds without a `Content-Length`, so that the client cannot know the size in advance.
     async fn respond(self, stream: DuplexStream) -> io::Result<()> {
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
         while stream.read_line(&mut head).await? > "\r\n".len() {}
         let (status, padding) = match head.contains(self.target) {
             true => (self.status, self.padding),
@@ -50,7 +51,8 @@ impl Engine {
         let name: NodeName = "n1".parse().unwrap();
         let endpoint: Endpoint = "tcp://engine.invalid:2375".parse().unwrap();
         let facts = fleet.contact(&endpoint, &name).await?;
-        let (id, cluster) = (NodeId::from_bytes([1; 16]), ClusterId::from_bytes([1; 16]));
+        let id = NodeId::from_bytes([1; 16]);
+        let cluster = ClusterId::from_bytes([1; 16]);
         let info = NodeInfo::new(id, name, None, endpoint, cluster, false);
         Ok(fleet.add(info, facts, None))
     }
@@ -70,7 +72,8 @@ impl Engine {
 
 impl Dial for Engine {
     fn dial(&self) -> DialFuture {
-        let (engine, (client, server)) = (*self, tokio::io::duplex(CHUNK_BYTES));
+        let engine = *self;
+        let (client, server) = tokio::io::duplex(CHUNK_BYTES);
         // A client that has reached its limit closes the connection.
         let responding = async move { drop(engine.respond(server).await) };
         spawn_detached(tracing::Span::none(), responding);

@@ -65,7 +65,8 @@ impl Fleet {
     /// Waits for fresh usage of all nodes, for one-off callers. Omits nodes that exceed the timeout.
     pub fn measure(&self, timeout: Duration) -> BoxFuture<'_, BTreeMap<NodeId, Used>> {
         Box::pin(async move {
-            let (started_at, until) = (clock::instant(), clock::deadline(timeout));
+            let started_at = clock::instant();
+            let until = clock::deadline(timeout);
             let fresh = |host: &Arc<Host>| {
                 let used = self.usage.subscribe(host, None, until)?;
                 (used.at >= started_at).then_some((host.info.id, used))
@@ -151,7 +152,8 @@ impl Usage {
 
     async fn round(&self, host: &Host) {
         let _permit = self.permits.acquire().await;
-        let (now, running) = (clock::instant(), running_on(host));
+        let now = clock::instant();
+        let running = running_on(host);
         self.with(host, |samples| samples.expire(&running, now));
         stream::iter(self.with(host, |samples| samples.due(&running, now)))
             .take_until(tokio::time::sleep(TIME_SLICE))
@@ -215,7 +217,8 @@ mod tests {
 
     #[test]
     fn requests_are_rate_limited_after_a_burst() {
-        let (usage, now) = (Usage::new(Tasks::new()), clock::instant());
+        let usage = Usage::new(Tasks::new());
+        let now = clock::instant();
         let waits: Vec<_> = (0..2200)
             .map(|_| usage.reserve_request(now).as_millis())
             .collect();

@@ -138,11 +138,10 @@ mod tests {
     /// Simulates containers 1 and 2, with interest for the first ten seconds. Each uses 7 units of CPU and 100 of
     /// memory; requests for `silent` fail. Returns the requests as `container@second`, and the final usage.
     fn run(wanted: Option<u8>, silent: u8, seconds: u8) -> (String, Option<(Option<u64>, u64)>) {
-        let (started_at, running) = (
-            flotilla_runtime::clock::instant(),
-            BTreeSet::from([id(1), id(2)]),
-        );
-        let (mut samples, mut requests) = (Samples::default(), Vec::new());
+        let started_at = flotilla_runtime::clock::instant();
+        let running = BTreeSet::from([id(1), id(2)]);
+        let mut samples = Samples::default();
+        let mut requests = Vec::new();
         samples.subscribe(wanted.map(id), started_at + Duration::from_secs(10));
         for second in 0..seconds {
             let now = started_at + Duration::from_secs(second.into());

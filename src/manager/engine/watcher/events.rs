@@ -230,7 +230,8 @@ impl Watcher {
         let Ok(id) = event.actor.parse::<ContainerId>() else {
             return;
         };
-        let (action, at) = (event.action.as_ref(), event.time_nanos);
+        let action = event.action.as_ref();
+        let at = event.time_nanos;
         match action {
             "create" => {
                 self.event_facts.entry(id).or_default().created = Some(at);

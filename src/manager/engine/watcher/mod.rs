@@ -312,7 +312,8 @@ impl Watcher {
         let items: Vec<&RawValue> = serde_json::from_slice(&body)
             .map_err(|error| self.host.client.invalid_response(error))?;
         let mut listed = Vec::with_capacity(items.len());
-        let (mut second, mut rank) = (0, 0);
+        let mut second = 0;
+        let mut rank = 0;
         for item in items {
             match Container::read(item.get().as_bytes(), &self.host.info) {
                 Ok(mut container) => {

@@ -76,7 +76,8 @@ impl Watcher {
             return;
         };
         self.inspecting += 1;
-        let (host, permits) = (Arc::clone(&self.host), Arc::clone(&self.inspect_permits));
+        let host = Arc::clone(&self.host);
+        let permits = Arc::clone(&self.inspect_permits);
         self.pending_reads.push(Box::pin(async move {
             let permit = match permit {
                 // The semaphore is never closed.

@@ -71,7 +71,8 @@ pub(super) async fn open(
 /// remembers (256).
 async fn follow(host: &Host, last_event: Option<i64>) -> Result<Incoming, Error> {
     let since = last_event.map_or(1, |nanos| nanos.saturating_sub(OVERLAP_NANOS));
-    let (seconds, nanos) = (since / 1_000_000_000, since % 1_000_000_000);
+    let seconds = since / 1_000_000_000;
+    let nanos = since % 1_000_000_000;
     let target = format!("/events?since={seconds}.{nanos:09}");
     let response = host.client.follow(&target).await?;
     if response.status().is_success() {

@@ -64,7 +64,8 @@ impl Watcher {
         let Some(id) = id.and_then(|id| id.parse().ok()) else {
             return false;
         };
-        let (object, known) = (Object::Container(id), self.inventory.get(&id));
+        let object = Object::Container(id);
+        let known = self.inventory.get(&id);
         let is_managed = match &known {
             Some(known) => known.request.is_some(),
             None => event.request().is_some() || self.expected_reads.contains_key(&id),
@@ -106,7 +107,8 @@ impl Watcher {
         let Ok((container, fields)) = Container::read_with_fields(item, &self.host.info) else {
             return;
         };
-        let (id, object) = (container.id, Object::Container(container.id));
+        let id = container.id;
+        let object = Object::Container(container.id);
         let is_new = self.inventory.get(&id).is_none();
         // The read may have been queued during the sync, whose list would have the container if it still existed.
         let is_gone = (is_new && read.created <= self.synced_at_nanos)

@@ -73,7 +73,8 @@ mod tests {
             let event = Event::parse(line.as_bytes()).expect("an event");
             assert_eq!(subject(&event), expected, "{kind} {action}");
         };
-        let (member, networks) = (id.to_string(), Object::List(ListKind::Networks));
+        let member = id.to_string();
+        let networks = Object::List(ListKind::Networks);
         check("container", "start", "", Subject::Container);
         check("image", "tag", "", Subject::Image);
         check("image", "save", "", Subject::Nothing);

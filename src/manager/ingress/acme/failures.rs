@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn stored_failures_back_off_up_to_a_day() {
-        let (mut stored, mut now) = (None, Timestamp::UNIX_EPOCH);
+        let mut stored = None;
+        let mut now = Timestamp::UNIX_EPOCH;
         let mut times = Vec::new();
         for _ in 0..12 {
             times.push(now.as_second());

@@ -103,7 +103,8 @@ impl Alerter {
         format: AlertFormat,
         progress: &mut Progress,
     ) -> Result<bool, DeliveryError> {
-        let (core, cluster) = (&self.manager.core, self.manager.cluster());
+        let core = &self.manager.core;
+        let cluster = self.manager.cluster();
         let writer = Writer {
             format,
             cluster: &core.settings().cluster_name,

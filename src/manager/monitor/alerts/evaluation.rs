@@ -55,10 +55,12 @@ impl Periodic for Evaluation<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let (alerter, core) = (self.alerter, &self.alerter.manager.core);
+        let alerter = self.alerter;
+        let core = &self.alerter.manager.core;
         alerter.watch_leader(&mut self.last_led);
         let Some(term) = core.monitoring_term() else {
-            (self.memory, self.duration) = (None, Duration::ZERO);
+            self.memory = None;
+            self.duration = Duration::ZERO;
             return Ok(());
         };
         self.memory.take_if(|memory| memory.term != term.began());
@@ -84,9 +86,11 @@ impl Alerter {
     }
 
     fn watch_leader(&self, last_led: &mut Instant) {
-        let (now, mut leaderless) = (clock::instant(), self.leaderless.lock());
+        let now = clock::instant();
+        let mut leaderless = self.leaderless.lock();
         if self.manager.leader() != Leader::Nobody {
-            (*last_led, *leaderless) = (now, None);
+            *last_led = now;
+            *leaderless = None;
         } else if leaderless.is_none() && now >= *last_led + NO_LEADER.delay {
             let address = self.managers.as_ref().and_then(|it| it.address());
             let name = address.map_or_else(|| self.manager.id().to_string(), str::to_owned);

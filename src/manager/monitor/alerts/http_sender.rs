@@ -57,7 +57,8 @@ async fn post(webhook: &Webhook, body: String) -> Result<StatusCode, Box<dyn Err
             format!("Basic {}", BASE64_STANDARD.encode(decoded)),
         );
     }
-    let (request, client) = (request.body(body)?, Client::builder(TokioExecutor::new()));
+    let request = request.body(body)?;
+    let client = Client::builder(TokioExecutor::new());
     // A machine without certificate authorities can still use plain HTTP.
     let response = match url.starts_with("https:") {
         true => {

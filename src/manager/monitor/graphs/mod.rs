@@ -53,11 +53,13 @@ impl Periodic for Replication<'_> {
     }
 
     async fn run(&mut self) -> Result<(), NotCopied> {
-        let (graphs, core) = (self.0, &self.0.manager.core);
+        let graphs = self.0;
+        let core = &self.0.manager.core;
         if core.cluster().feature_level() < MONITORING {
             return Ok(());
         }
-        let (now, mut outcome) = (clock::now().as_second(), Ok(()));
+        let now = clock::now().as_second();
+        let mut outcome = Ok(());
         graphs.with_store(move |store| store.make_room(now)).await;
         for manager in core.other_managers() {
             outcome = graphs

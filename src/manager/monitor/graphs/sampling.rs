@@ -90,7 +90,8 @@ impl Graphs {
     }
 
     async fn round(&self, counters: &mut Counters) -> Frame {
-        let (frame, all) = (Mutex::new(Frame::default()), self.fleet.hosts());
+        let frame = Mutex::new(Frame::default());
+        let all = self.fleet.hosts();
         counters
             .containers
             .lock()
@@ -101,7 +102,8 @@ impl Graphs {
             .cloned()
             .collect();
         let pause = SPACING.mul_f64(hosts.len().min(CONCURRENT_NODES) as f64);
-        let (containers, shared) = (&counters.containers, &frame);
+        let containers = &counters.containers;
+        let shared = &frame;
         let sample_node = |host: Arc<Host>| async move {
             let before = containers.lock().remove(&host.info.id).unwrap_or_default();
             let now = self.sample_node(&host, &before, pause, shared).await;
@@ -144,7 +146,8 @@ impl Graphs {
             totals,
             &own.with(Measure::DiskPercent, disk.map(|it| it.percent().into())),
         );
-        let (mut readings, mut failures) = (Readings::new(), 0);
+        let mut readings = Readings::new();
+        let mut failures = 0;
         for container in running {
             let next = clock::deadline(pause);
             match host.read_counters(container.id).await {
@@ -165,14 +168,10 @@ impl Graphs {
     }
 
     async fn sample_traffic(&self, counters: &mut Counters, frame: &mut Frame) {
-        let (all, at) = (
-            self.manager.autoscaler.traffic_by_manager().await,
-            clock::instant(),
-        );
-        let (cluster, earlier) = (
-            self.manager.cluster(),
-            std::mem::take(&mut counters.traffic),
-        );
+        let all = self.manager.autoscaler.traffic_by_manager().await;
+        let at = clock::instant();
+        let cluster = self.manager.cluster();
+        let earlier = std::mem::take(&mut counters.traffic);
         for (manager, counts) in all {
             for (id, traffic) in counts.iter().filter(|(_, it)| it.responses.count > 0) {
                 let Some(((then, before), service)) =
@@ -232,9 +231,8 @@ fn rates(before: &Reading, now: &Reading) -> Option<[f64; 5]> {
 }
 
 fn usage(reading: &Reading, rates: Option<[f64; 5]>) -> Sample {
-    let (memory, rate) = (Some(reading.memory_bytes as f64), |at: usize| {
-        rates.map(|it| it[at])
-    });
+    let memory = Some(reading.memory_bytes as f64);
+    let rate = |at: usize| rates.map(|it| it[at]);
     Sample::default()
         .with(Measure::Memory, memory)
         .with(Measure::PeakMemory, memory)

@@ -62,7 +62,8 @@ impl Store {
 
     /// Stores a frame. Logs only the first of several failures in a row.
     pub(super) fn write(&self, id: FrameId, frame: &[u8]) -> Option<()> {
-        let (mut has_failed, partial) = (self.has_failed.lock(), self.directory.join(PARTIAL));
+        let mut has_failed = self.has_failed.lock();
+        let partial = self.directory.join(PARTIAL);
         let write = || -> io::Result<()> {
             fs::create_dir_all(&self.directory)?;
             fs::write(&partial, frame)?;

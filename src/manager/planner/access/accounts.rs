@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn only_unlisted_accounts_are_admins_by_default() {
-        let (mut world, admin) = (World::new(1), "local admin");
+        let mut world = World::new(1);
+        let admin = "local admin";
         world.apply(Command::RaiseFeatureLevel {
             level: FEATURE_LEVEL,
         });

@@ -34,7 +34,8 @@ pub fn find(view: &View<'_>, text: &str) -> Result<BTreeSet<Object>, ApiError> {
         ))
     };
     let (kind, name) = text.trim().split_once('/').ok_or_else(invalid)?;
-    let (kind, cluster) = (kind.to_ascii_lowercase(), view.cluster);
+    let kind = kind.to_ascii_lowercase();
+    let cluster = view.cluster;
     let found: BTreeSet<_> = match &*kind {
         "container" => resolve(view, name)?
             .iter()

@@ -263,7 +263,8 @@ fn check_mounts(team: &Team, host: &Value) -> Result<(), ApiError> {
     };
     for bind in items(&host["Binds"]).map(text) {
         let mut parts = bind.splitn(3, ':');
-        let (source, target) = (parts.next().unwrap_or_default(), parts.next());
+        let source = parts.next().unwrap_or_default();
+        let target = parts.next();
         let mut options = parts.flat_map(|options| options.split(','));
         only(team, "HostConfig.Binds", options.clone(), &BIND_OPTIONS)?;
         if let Some(target) = target.filter(|_| source.starts_with('/')) {
@@ -339,7 +340,8 @@ fn check_limits(team: &Team, limits: &Value, parent: &str) -> Result<(), ApiErro
             "it must be at least 0.01 CPUs",
         ));
     }
-    let (pids, name) = (int(&limits["PidsLimit"]), &team.name);
+    let pids = int(&limits["PidsLimit"]);
+    let name = &team.name;
     if pids > signed(team.pids_limit) {
         let remedy = format!(
             "an admin can raise the limit with `flotilla team update {name} --pids-limit {pids}`"

@@ -31,7 +31,8 @@ fn containers_are_resolved_within_the_team() {
     for (number, name) in [(0xc1, "unbound"), (0xd1, "unlisted"), (0xf1, "reserved")] {
         let mut reserved = reservation(1, number, name, &[], &[]);
         reserved.team = owner("shop");
-        let (request, container) = (reserved.request, ContainerId::from_bytes([number; 32]));
+        let request = reserved.request;
+        let container = ContainerId::from_bytes([number; 32]);
         world.apply(Command::Reserve(reserved));
         if name == "unbound" {
             let labels = json!({"com.flotilla.id": request, "com.flotilla.cluster": CLUSTER});
@@ -271,7 +272,8 @@ fn every_network_shows_only_the_teams_members() {
         world.adds_service_for(team, u128::from(number), &spec(team, "app"));
     }
     let [own, foreign] = ["01", "02"].map(|digits| digits.repeat(32));
-    let (own, foreign) = (own.as_str(), foreign.as_str());
+    let own = own.as_str();
+    let foreign = foreign.as_str();
     for (id, name) in [(network(1), "front"), (network(9), "bridge")] {
         let all = json!({"Id": id, "Name": name, "Containers": {own: {}, foreign: {}}, "Services": {"shop": {}, "blog": {}}});
         let expected =
@@ -344,7 +346,8 @@ fn a_teams_service_serves_only_its_own_secret() {
         let port = json!({"protocol": "tcp", "target": 80, "published": 8443, "is_ingress": true});
         let wanted =
             serde_json::from_value(json!({"spec": web.to_string(), "ports": [port]})).unwrap();
-        let (service, name) = (ServiceId::from_number(1), "web".to_owned());
+        let service = ServiceId::from_number(1);
+        let name = "web".to_owned();
         world.apply_as(
             team,
             Command::AddService {
@@ -390,7 +393,8 @@ fn events_follow_the_state_and_then_the_label() {
         let line =
             json!({"Type": kind, "Actor": {"ID": actor, "Attributes": attributes}}).to_string();
         let event = Event::parse(line.as_bytes()).unwrap();
-        let (label, at_nanos) = (owner(label), second * 1_000_000_000);
+        let label = owner(label);
+        let at_nanos = second * 1_000_000_000;
         let is_own = visibility::is_own_event(&states, &shop().name, &event, |_| label, at_nanos);
         assert_eq!(is_own, expected, "{line} at {second}");
     }

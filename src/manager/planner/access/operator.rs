@@ -13,7 +13,8 @@ use crate::requests::nodes::update::NodeChange;
 
 /// Returns the stored spec with the submitted number of replicas and restart counter. Fails if anything else differs.
 pub fn scaled_or_restarted(stored: &str, submitted: &[u8]) -> Result<String, ApiError> {
-    let (mut current, wanted) = (as_shown(stored.as_bytes())?, as_shown(submitted)?);
+    let mut current = as_shown(stored.as_bytes())?;
+    let wanted = as_shown(submitted)?;
     current.check_change(&wanted)?;
     current.mode = wanted.mode;
     current.task.force_update = wanted.task.force_update;

@@ -38,7 +38,8 @@ pub fn changed(mut team: Team, request: &TeamRequest) -> Result<Team, ApiError> 
     ] {
         *setting = value.unwrap_or(*setting);
     }
-    let (limits, most) = (team.default_limits, i64::MAX.unsigned_abs());
+    let limits = team.default_limits;
+    let most = i64::MAX.unsigned_abs();
     if !(MIN_MEMORY_BYTES..=most).contains(&limits.memory_bytes)
         || !(MIN_CPU_NANOS..=most).contains(&limits.cpu_nanos)
     {

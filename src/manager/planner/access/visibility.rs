@@ -119,7 +119,8 @@ fn is_own_service(cluster: &Cluster, team: &Team, id: &str) -> bool {
 
 /// Hides other owners' members of a network. Returns false if the team may not see the network.
 fn limit_network(view: &View<'_>, team: &Team, network: &mut Value) -> bool {
-    let (cluster, owner) = (view.cluster, Some(&team.name));
+    let cluster = view.cluster;
+    let owner = Some(&team.name);
     if let Some(Value::Object(containers)) = network.get_mut("Containers") {
         containers.retain(|id, _| {
             id.parse()

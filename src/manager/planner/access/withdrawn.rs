@@ -238,7 +238,8 @@ fn inherited_binds(view: &View<'_>, team: &Team, placement: &Placement) -> Vec<B
     }
     let item: Value = serde_json::from_slice(&item).unwrap_or_default();
     let mounts = items(&item["Mounts"]).filter(|mount| mount["Type"] == "bind").map(|mount| {
-        let (source, target) = (&mount["Source"], &mount["Destination"]);
+        let source = &mount["Source"];
+        let target = &mount["Destination"];
         serde_json::json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": mount["RW"] == false})
     });
     let body =

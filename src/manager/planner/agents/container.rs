@@ -92,7 +92,8 @@ pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: Age
     if kind == Kind::Keeper {
         let host = &mut body["HostConfig"];
         // It finds the cgroups of containers through their processes.
-        (host["PidMode"], host["CgroupnsMode"]) = (json!("host"), json!("host"));
+        host["PidMode"] = json!("host");
+        host["CgroupnsMode"] = json!("host");
         // Docker's AppArmor profile hides the open files of privileged containers.
         host["SecurityOpt"] = json!(["no-new-privileges", "label=disable", "apparmor=unconfined"]);
         // A report may contain the repository's key.

@@ -101,7 +101,8 @@ impl Draft {
     pub fn of(view: &View<'_>) -> Option<Self> {
         let mut draft = Self::default();
         for (node, is_selected) in wanted_nodes(view) {
-            let (known, seen) = (view.cluster.node(node)?, view.inventory.node(node));
+            let known = view.cluster.node(node)?;
+            let seen = view.inventory.node(node);
             // Another manager may have the program for this node's architecture.
             let has_agent = !view
                 .inventory
@@ -260,7 +261,8 @@ impl NodeConfiguration {
             .map(|it| it.id)
             .chain([PortId::tcp(all.health_port)]);
         all.closed = ports.filter(|port| !self.is_open(*port)).collect();
-        (all.node, all.is_draining) = (self.node.to_string(), self.part.is_draining);
+        all.node = self.node.to_string();
+        all.is_draining = self.part.is_draining;
         if !self.part.is_selected {
             all.certificates.clear();
         }
@@ -372,7 +374,8 @@ fn unobserved<'a>(view: &'a View<'a>) -> impl Iterator<Item = (NodeId, ShortId)>
         .map(|(placement, _)| placement);
     let routed = routed.filter(|placement| placement.holds_resources);
     tasks.chain(routed).filter_map(|placement| {
-        let (node, container) = (placement.node, placement.container?);
+        let node = placement.node;
+        let container = placement.container?;
         let is_known = view.is_listed(node)
             || view
                 .inventory

@@ -91,7 +91,8 @@ pub fn plan(
     }
     add_backup_directories(view, &mut draft);
     let complete = |(node, mut own): (NodeId, Configuration)| {
-        (own.cluster, own.node) = (view.settings.cluster.to_string(), node.to_string());
+        own.cluster = view.settings.cluster.to_string();
+        own.node = node.to_string();
         own.fences_handover = view.cluster.feature_level() >= VOLUME_RECOVERY;
         own.unconfirmed.clone_from(&unconfirmed);
         // A container that is started again might write to outdated data.
@@ -153,7 +154,8 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
     let server = protection::repository(view.cluster).map(|it| it.node);
     let groups = pause_groups(view, |it| it.protection.standby.is_some());
     for volume in protection::volumes(view.cluster) {
-        let (name, options) = (&volume.spec.name, volume.options());
+        let name = &volume.spec.name;
+        let options = volume.options();
         // Its keeper remembers that the copy is in place, until the leader has recorded that.
         if let Some(node) = volume.protection.installing.and(volume.location.bound()) {
             draft.on(node);

@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn steps() {
-        let (create, remove) = (|it| Some(Step::Create(it)), |it| Some(Step::Remove(id(it))));
+        let create = |it| Some(Step::Create(it));
+        let remove = |it| Some(Step::Remove(id(it)));
         for (agents, goal, expected) in [
             ("", Running, create(1)),
             ("exited-old", Running, Some(Step::Start(id(1)))),

@@ -40,7 +40,8 @@ pub fn ingress_warnings(
         .into_iter()
         .filter(|it| it.is_up())
     {
-        let (node, name) = (seen.info.id, &seen.info.name);
+        let node = seen.info.id;
+        let name = &seen.info.name;
         if !wanted.is_empty() && !view.is_single() && remote_address(view, node).is_none() {
             warnings.push(format!("other nodes cannot reach the tasks of node {name}: run `flotilla node update {name} --address IP`"));
         }
@@ -143,7 +144,8 @@ pub fn encryption_warnings(view: &View<'_>) -> Vec<String> {
         .networks()
         .filter(|it| it.is_overlay() && !it.is_encrypted())
     {
-        let (name, nodes) = (&network.name, overlay::overlay_nodes(view, network));
+        let name = &network.name;
+        let nodes = overlay::overlay_nodes(view, network);
         let mut addresses = nodes
             .iter()
             .filter_map(|it| overlay::address(view.inventory.node(*it)?));
@@ -188,7 +190,8 @@ fn is_public(address: Ipv4Addr) -> bool {
 /// Sets the problems of an encrypted network from the reports of its tunnels, by node name. Their causes replace the
 /// symptoms that the switches see.
 pub fn diagnose_tunnels(check: &mut NetworkCheck, reports: &BTreeMap<String, Report>) {
-    let (mut found, mut rest) = (Vec::new(), check.clone());
+    let mut found = Vec::new();
+    let mut rest = check.clone();
     let members: BTreeSet<_> = reports.keys().collect();
     for (node, report) in reports {
         let status = match &report.status {

@@ -67,7 +67,8 @@ impl Status {
 /// Returns the complete reports in an attach stream. It also carries the responses to other managers, and may begin in
 /// the middle of one.
 pub fn reports(mut output: &[u8]) -> Vec<Report> {
-    let (mut decoder, mut text) = (Decoder::default(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut text = Vec::new();
     while let Ok(Some(chunk)) = decoder.next(&mut output) {
         text.extend_from_slice(chunk.bytes);
     }

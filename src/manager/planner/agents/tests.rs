@@ -50,10 +50,8 @@ fn configurations(world: &World) -> Vec<wire::Configuration> {
 
 #[test]
 fn only_selected_nodes_open_ports_and_get_certificates() {
-    let (second, encryption) = (
-        ("node-ingress", "node.hostname==host2"),
-        ("encryption", "on"),
-    );
+    let second = ("node-ingress", "node.hostname==host2");
+    let encryption = ("encryption", "on");
     for (settings, expected) in [
         (&[][..], &[][..]),
         (&[("node-ingress", "all")], &[true; 3]),
@@ -81,7 +79,8 @@ fn only_selected_nodes_open_ports_and_get_certificates() {
 fn the_health_url_fails_until_maintenance_ends() {
     let mut world = world(&[("node-ingress", "all")], 8080);
     for (until, expected) in [(Timestamp::MAX, true), (Timestamp::UNIX_EPOCH, false)] {
-        let (node, until) = (node(2), Some(until));
+        let node = node(2);
+        let until = Some(until);
         world.apply(Command::Maintain { node, until });
         let found: Vec<_> = configurations(&world)
             .iter()

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn counts_from_the_first_report_and_across_restarts() {
-        let (service, mut traffic) = (ServiceId::from_number(1), NodeTraffic::default());
+        let service = ServiceId::from_number(1);
+        let mut traffic = NodeTraffic::default();
         for (agent, requests, expected) in [
             (1, 100, (0, 1)),
             (1, 105, (5, 1)),

@@ -41,7 +41,9 @@ pub fn plan<'a>(
     });
     let peers: BTreeMap<_, _> = peers.collect();
     let configuration = |(node, networks): (&NodeId, &Vec<tunnel::Network>)| {
-        let (name, own, mut peers) = (view.node_name(*node), keys(*node), peers.clone());
+        let name = view.node_name(*node);
+        let own = keys(*node);
+        let mut peers = peers.clone();
         peers.remove(&name);
         let expired = own.filter(|it| {
             it.since

@@ -92,7 +92,8 @@ impl Findings<'_> {
             );
         }
         let voters = || managers.iter().filter(|it| it.role != ManagerRole::Learner);
-        let (all, heard) = (voters().count(), voters().filter(is_heard).count());
+        let all = voters().count();
+        let heard = voters().filter(is_heard).count();
         if heard < all && heard <= all / 2 + 1 {
             let message = format!(
                 "{heard} of {all} voting managers are reachable: losing another stops all changes"
@@ -163,7 +164,8 @@ impl Findings<'_> {
     }
 
     fn service(&mut self, service: &Service, pending: Option<&String>) {
-        let (name, now) = (&service.name, self.view.now);
+        let name = &service.name;
+        let now = self.view.now;
         let object = ("service", name.as_str());
         if let Some(why) = pending {
             self.add(
@@ -223,7 +225,8 @@ impl Findings<'_> {
                 .is_some_and(|restarts| restarts.is_loop(view.now))
                 && view.is_up(placement.node)
             {
-                let (name, node) = (&placement.name, view.node_name(placement.node));
+                let name = &placement.name;
+                let node = view.node_name(placement.node);
                 let message = format!(
                     "container {name} stays unhealthy on {node}, although it was restarted"
                 );
@@ -249,7 +252,8 @@ impl Findings<'_> {
     }
 
     fn volume(&mut self, status: &VolumeStatus) {
-        let (name, now) = (&status.name, self.view.now);
+        let name = &status.name;
+        let now = self.view.now;
         let Some(volume) = self.view.cluster.volume(name) else {
             return;
         };
@@ -261,10 +265,8 @@ impl Findings<'_> {
         if status.node.is_none() {
             return;
         }
-        let (options, last) = (
-            volume.options(),
-            status.last_backup.unwrap_or(volume.created),
-        );
+        let options = volume.options();
+        let last = status.last_backup.unwrap_or(volume.created);
         let cause = status
             .problems
             .first()
@@ -299,7 +301,8 @@ impl Findings<'_> {
     }
 
     fn certificates(&mut self, of_services: &[(String, Expiry)]) {
-        let (view, now) = (self.view, self.view.now);
+        let view = self.view;
+        let now = self.view.now;
         // A client that has renewed its certificate needs no reminder.
         let mut clients: BTreeMap<&str, Expiry> = BTreeMap::new();
         for certificate in view.cluster.certificates().filter(|it| it.is_valid(now)) {

@@ -27,7 +27,8 @@ fn found(world: &World, facts: &Facts) -> Vec<String> {
 }
 
 fn lose(world: &mut World) {
-    let (node, reason) = (node(1), "no response".to_owned());
+    let node = node(1);
+    let reason = "no response".to_owned();
     world.apply(Command::MarkNodeDown { node, reason });
 }
 
@@ -54,7 +55,8 @@ fn deliver(world: &mut World) -> Vec<bool> {
 
 #[test]
 fn nodes_and_services_have_alerts() {
-    let (mut world, service) = (world(), ServiceId::from_number(1));
+    let mut world = world();
+    let service = ServiceId::from_number(1);
     world.adds_autoscaled(service, Resources::ZERO);
     assert!(found(&world, &Facts::default()).is_empty());
     lose(&mut world);
@@ -89,7 +91,8 @@ fn nodes_and_services_have_alerts() {
 
 #[test]
 fn every_problem_of_a_volume_has_an_alert() {
-    let (mut world, spec) = (world(), VolumeSpec::plain("data"));
+    let mut world = world();
+    let spec = VolumeSpec::plain("data");
     world.apply(Command::AddVolume {
         spec,
         on: None,
@@ -133,7 +136,8 @@ fn the_quorum_is_at_risk_when_no_further_manager_can_be_lost() {
 fn a_certificate_is_reported_shortly_before_it_expires() {
     let day = |number: i64| Timestamp::from_second(number * 86_400).unwrap();
     for (from, until, count) in [(-300, 15, 0), (-300, 13, 1), (-4, 2, 0), (-9, -1, 1)] {
-        let (from, until) = (day(from), day(until));
+        let from = day(from);
+        let until = day(until);
         let facts = Facts {
             certificates: vec![("web".to_owned(), Expiry { from, until })],
             ..Facts::default()
@@ -144,7 +148,8 @@ fn a_certificate_is_reported_shortly_before_it_expires() {
 
 #[test]
 fn a_condition_that_comes_and_goes_is_one_alert() {
-    let (world, tracker) = (&mut world(), &mut Tracker::default());
+    let world = &mut world();
+    let tracker = &mut Tracker::default();
     let ready = || Command::MarkNodeReady { node: node(1) };
     lose(world);
     assert_eq!([0, 4, 5].map(|at| evaluate(world, tracker, at)), [0, 0, 1]);
@@ -161,7 +166,8 @@ fn a_condition_that_comes_and_goes_is_one_alert() {
 
 #[test]
 fn a_new_leader_neither_repeats_nor_hastily_ends_an_alert() {
-    let (world, first) = (&mut world(), &mut Tracker::default());
+    let world = &mut world();
+    let first = &mut Tracker::default();
     lose(world);
     assert_eq!([0, 5].map(|at| evaluate(world, first, at)), [0, 1]);
     assert_eq!(deliver(world), [false]);

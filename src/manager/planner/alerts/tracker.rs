@@ -39,7 +39,8 @@ impl Tracker {
         now: Duration,
     ) -> Option<MonitoringStep> {
         let active: BTreeMap<_, _> = cluster.alerts().map(|it| (key(it.1), it)).collect();
-        let (mut raised, mut present) = (Vec::new(), BTreeSet::new());
+        let mut raised = Vec::new();
+        let mut present = BTreeSet::new();
         for Condition { rule, alert } in conditions {
             let key = key(&alert);
             if !present.insert(key.clone()) {

@@ -133,7 +133,8 @@ impl ScaledService {
     /// neither.
     pub fn conclude(&mut self, recommendation: &Recommendation) -> Option<String> {
         let last = self.last.replace(recommendation.clone());
-        let (name, to) = (&recommendation.service.name, recommendation.granted);
+        let name = &recommendation.service.name;
+        let to = recommendation.granted;
         if recommendation.is_advice() {
             let from = last.map_or(recommendation.replicas, |last| last.granted);
             return (from != to).then(|| format!("service {name} would be scaled to {to}"));
@@ -166,10 +167,8 @@ impl ScaledService {
             .targets
             .iter()
             .map(|(measure, target)| format!("{target} {measure}"));
-        let (each, stabilisation) = (
-            targets.collect::<Vec<_>>().join(" or "),
-            format_duration(self.spec.stabilisation),
-        );
+        let each = targets.collect::<Vec<_>>().join(" or ");
+        let stabilisation = format_duration(self.spec.stabilisation);
         match why {
             ScaleReason::Recent(needed) => {
                 format!("the last 15s needed {needed:.1} replicas, at {each} each")

@@ -191,7 +191,8 @@ fn check_replaced_exists(view: &View<'_>, input: &CreateInput<'_>) -> Result<(),
 /// Returns how the container joins a deploy. There is none for a job, or for a service that has nothing running.
 fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
     input.start_first?;
-    let (wanted, name) = (input.wanted, input.name.as_deref()?);
+    let wanted = input.wanted;
+    let name = input.name.as_deref()?;
     let service = ComposeService {
         project: wanted.label(labels::COMPOSE_PROJECT)?.to_owned(),
         name: wanted.label(labels::COMPOSE_SERVICE)?.to_owned(),

@@ -97,7 +97,8 @@ fn on_reachable_node(
     member: &Member,
     container: &Container,
 ) -> Option<Action> {
-    let (is_running, is_renamed) = (container.state.is_up(), container.name() == placement.name);
+    let is_running = container.state.is_up();
+    let is_renamed = container.name() == placement.name;
     match member.role {
         Role::Predecessor { .. } => {
             (member.must_stop() && is_running).then(|| run(DeployJob::Stop, container))

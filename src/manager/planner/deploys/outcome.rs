@@ -182,10 +182,8 @@ fn missed_replica(
             selected.filter_map(|(placement, _)| view.inventory.get(&placement.container?));
         containers.map(|container| version_of(container)).collect()
     };
-    let (old, new) = (
-        versions(Member::is_predecessor),
-        versions(Member::is_successor),
-    );
+    let old = versions(Member::is_predecessor);
+    let new = versions(Member::is_successor);
     let missed = running_replicas(view, service)
         .into_iter()
         .find(|container| {

@@ -112,7 +112,8 @@ pub(crate) fn resolve_all(
 impl Collection<'_> {
     /// Returns the images that the cluster has brought to a node, least recently used first.
     pub fn candidates(&self, view: &View<'_>, node: &Node) -> Vec<Candidate> {
-        let (here, aliases) = (node.info.id, view.image_ids());
+        let here = node.info.id;
+        let aliases = view.image_ids();
         // A copy without the digest is found by the tag.
         let tags = self
             .specs

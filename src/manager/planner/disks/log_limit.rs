@@ -23,7 +23,8 @@ pub fn with_log_limit(body: Vec<u8>, cluster: &Cluster, node: NodeId) -> Vec<u8>
 pub(super) fn limited(body: &[u8], bytes: u64, is_default_driver: bool) -> Option<Vec<u8>> {
     let mut edit = Edit::new(body).ok()?;
     // Engines ignore the case of keys, so the path follows the client's spelling.
-    let (mut path, mut value) = (Vec::new(), Some(edit.root()));
+    let mut path = Vec::new();
+    let mut value = Some(edit.root());
     let mut driver = String::new();
     for key in ["HostConfig", "LogConfig", "Config"] {
         if key == "Config" {

@@ -67,7 +67,9 @@ pub fn checks(cluster: &Cluster, container: &Container, mount: &FileMount) -> Ve
 /// Returns the warning about edits that a new container does not get.
 pub fn warning(mount: &FileMount, edits: &Edits) -> Option<String> {
     // Only the name of the volume finds the data from another checkout.
-    let (path, volume, label) = (&mount.origin.path, &mount.volume, labels::LOCAL_EDITS);
+    let path = &mount.origin.path;
+    let volume = &mount.volume;
+    let label = labels::LOCAL_EDITS;
     if let Some(error) = &edits.error {
         return Some(format!(
             "any local edits to {path} were not deployed, and cannot be listed: {error:.500}"
@@ -84,7 +86,8 @@ pub fn warning(mount: &FileMount, edits: &Edits) -> Option<String> {
 
 /// Returns the warning about the conflicts of a container that gets all other edits.
 pub fn conflict_warning(mount: &FileMount, result: PushResult) -> Option<String> {
-    let (path, volume) = (&mount.origin.path, &mount.volume);
+    let path = &mount.origin.path;
+    let volume = &mount.volume;
     let conflicts = Vec::from_iter(result.conflicts.into_iter().map(|conflict| conflict.path));
     (!conflicts.is_empty()).then(|| {
         format!(
@@ -110,7 +113,8 @@ pub fn ancestors(path: &str) -> impl Iterator<Item = &str> {
 
 /// Decides about each edit. `found` need not have the paths below something that is no directory.
 pub fn merge(base: &Manifest, wanted: &Manifest, mut found: BTreeMap<String, Found>) -> Merge {
-    let (mut merge, mut settled) = (Merge::default(), Vec::new());
+    let mut merge = Merge::default();
+    let mut settled = Vec::new();
     for entry in changed(base, wanted) {
         let present = found.get(&entry.path).unwrap_or(&Found::Missing);
         let is_reachable =
@@ -289,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_list_reveals_no_new_names() {
-        let (base, client) = (tree("a=1 b=1 c=1"), tree("a=2 c=1 new=1"));
+        let base = tree("a=1 b=1 c=1");
+        let client = tree("a=2 c=1 new=1");
         let edits = Edits::between(&base, &client, false);
         assert_eq!(
             list_paths("./jobs", &edits.paths, edits.count),

@@ -60,7 +60,8 @@ pub fn uploads_in_use(cluster: &Cluster) -> BTreeSet<Digest> {
 
 /// Returns the binds of a new spec that may refer to the client's files.
 pub fn unresolved_binds(cluster: &Cluster, team: Option<&TeamName>, spec: &str) -> Vec<Bind> {
-    let (mut open, current) = (binds(spec), service_of(cluster, spec));
+    let mut open = binds(spec);
+    let current = service_of(cluster, spec);
     if open.is_empty()
         || cluster.policy().missing_bind != MissingBind::Auto
         || cluster.feature_level() < REVISIONS
@@ -68,12 +69,10 @@ pub fn unresolved_binds(cluster: &Cluster, team: Option<&TeamName>, spec: &str) 
     {
         return Vec::new();
     }
-    let (served, on_nodes) = (
-        mounts(cluster, team, spec),
-        current
-            .map(|service| node_paths(cluster, service))
-            .unwrap_or_default(),
-    );
+    let served = mounts(cluster, team, spec);
+    let on_nodes = current
+        .map(|service| node_paths(cluster, service))
+        .unwrap_or_default();
     open.retain(|bind| {
         !paths::is_everywhere(&bind.source)
             && !sockets::is_socket(&bind.source)
@@ -92,7 +91,8 @@ pub fn with_uploads(
     new: &Uploads,
     is_known: impl Fn(&str) -> bool,
 ) -> Result<String, ApiError> {
-    let (bound, before) = (binds(spec), uploads_in(spec));
+    let bound = binds(spec);
+    let before = uploads_in(spec);
     let is_bound = |source: &str| {
         bound
             .iter()
@@ -215,12 +215,10 @@ fn node_paths(cluster: &Cluster, service: &Service) -> BTreeSet<String> {
     let has_run = tasks.any(|task| {
         service.is_current(task) && (task.ran_at.is_some() || task.state == TaskState::Complete)
     });
-    let (sources, uploaded) = (
-        binds(&service.spec.text)
-            .into_iter()
-            .map(|bind| bind.source),
-        uploads_in(&service.spec.text),
-    );
+    let sources = binds(&service.spec.text)
+        .into_iter()
+        .map(|bind| bind.source);
+    let uploaded = uploads_in(&service.spec.text);
     sources
         .filter(|source| has_run && !uploaded.contains_key(source))
         .collect()

@@ -160,7 +160,8 @@ impl Facts<'_> {
     /// Returns the notices that tell a client where its container's data is.
     pub fn notices(&self, mounts: &[FileMount], node: &str) -> BTreeSet<String> {
         let notice = |mount: &FileMount| {
-            let (path, volume) = (&mount.origin.path, &mount.volume);
+            let path = &mount.origin.path;
+            let volume = &mount.volume;
             let is_new =
                 mount.storage == Storage::Data && self.data.iter().all(|it| it.volume != *volume);
             let detail = match mount.version {

@@ -200,7 +200,8 @@ pub fn storage_nodes(view: &View<'_>, id: Digest, preferred: Option<NodeId>) -> 
     let mut nodes: Vec<_> = view.inventory.nodes_by_name();
     nodes.retain(|node| node.is_up());
     nodes.sort_by_key(|node| {
-        let (id, copies) = (node.info.id, &node.volumes.copies);
+        let id = node.info.id;
+        let copies = &node.volumes.copies;
         let is_active = view
             .cluster
             .node(id)

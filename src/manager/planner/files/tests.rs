@@ -124,7 +124,8 @@ impl Case {
 #[test]
 fn stored_data_is_tested_for_writes_once_in_a_create() {
     const PATH: &str = "/home/p/a";
-    let (id, totals) = (Hasher::of(""), Totals::default());
+    let id = Hasher::of("");
+    let totals = Totals::default();
     let uploaded = Report {
         uploads: [(
             PATH.to_owned(),
@@ -359,7 +360,9 @@ fn a_directory_is_not_cleared_under_a_running_container() {
 fn an_unreadable_create_spec_protects_only_what_its_container_could_mount() {
     let mut world = World::swarm(&[Resources::ZERO; 2]);
     let request = world.reserves(1, "web", &[], &[]).request;
-    let (id, source, totals) = (Hasher::of("files"), String::new(), Default::default());
+    let id = Hasher::of("files");
+    let source = String::new();
+    let totals = Default::default();
     let step = UploadStep::Begin { source, totals };
     world.apply(Command::StepUpload { upload: id, step });
     let placement = world.cluster.placement(request).unwrap();

@@ -89,7 +89,8 @@ pub fn find_sample(
     length: u64,
     read: impl Fn(u64) -> Option<[u8; RECORD_BYTES]>,
 ) -> Option<Sample> {
-    let (mut low, mut high) = (0, length / RECORD_BYTES as u64);
+    let mut low = 0;
+    let mut high = length / RECORD_BYTES as u64;
     while low < high {
         let middle = low.midpoint(high);
         let (found, sample) = decode(&read(middle * RECORD_BYTES as u64)?);

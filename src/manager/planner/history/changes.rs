@@ -131,7 +131,8 @@ impl StateDiff<'_> {
     }
 
     fn moved(&self, old: &Placement, new: &Placement) -> Entry {
-        let (from, to) = (self.node_name(old.node), self.node_name(new.node));
+        let from = self.node_name(old.node);
+        let to = self.node_name(new.node);
         let mut volumes = changes::volume_moves(self.now, self.before);
         let planned = match volumes.any(|one| (one.from, one.to) == (old.node, new.node)) {
             true => "volumes that it needs moved there",
@@ -150,10 +151,8 @@ impl StateDiff<'_> {
     }
 
     fn restored(&self, replacement: &Placement, original: &Placement) -> Entry {
-        let (node, to) = (
-            self.node_name(original.node),
-            self.node_name(replacement.node),
-        );
+        let node = self.node_name(original.node);
+        let to = self.node_name(replacement.node);
         self.entry(Kind::Move, &format!("{} stays on {node}", original.name))
             .because(&format!(
                 "{node} returned before the replacement on {to} started"
@@ -176,7 +175,8 @@ impl StateDiff<'_> {
             }
         };
         let names = Vec::from_iter(one.volumes.iter().cloned()).join(", ");
-        let (from, to) = (self.node_name(one.from), self.node_name(one.to));
+        let from = self.node_name(one.from);
+        let to = self.node_name(one.to);
         let entry = self.entry(kind, &format!("volume {names} {verb} from {from} to {to}"));
         Some(entry.because(why).about([from, to].map(Subject::Node)))
     }

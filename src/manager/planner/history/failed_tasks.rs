@@ -39,10 +39,13 @@ pub fn last_lines(response: &[u8]) -> Vec<LogLine> {
         let lines = response.split_inclusive(|byte| *byte == b'\n');
         lines.map(|bytes| (false, bytes)).collect()
     });
-    let (mut kept, mut text, mut raw) = (VecDeque::new(), 0, 0);
+    let mut kept = VecDeque::new();
+    let mut text = 0;
+    let mut raw = 0;
     for (is_stderr, bytes) in all.into_iter().rev().take(MAX_LINES) {
         let line = line(is_stderr, bytes);
-        (text, raw) = (text + line.text().len(), raw + line.raw.len());
+        text += line.text().len();
+        raw += line.raw.len();
         if text > TEXT_BYTES || raw > RAW_BYTES {
             if kept.is_empty() {
                 kept.push_front(end_of(&line));
@@ -56,7 +59,8 @@ pub fn last_lines(response: &[u8]) -> Vec<LogLine> {
 
 /// Cuts a line that is too long by itself, such as a progress bar. It loses its details.
 fn end_of(line: &LogLine) -> LogLine {
-    let (time, text) = (line.raw.split(' ').next().unwrap_or_default(), line.text());
+    let time = line.raw.split(' ').next().unwrap_or_default();
+    let text = line.text();
     let end = &text[text.ceil_char_boundary(text.len().saturating_sub(TEXT_BYTES))..];
     LogLine {
         is_stderr: line.is_stderr,
@@ -66,7 +70,8 @@ fn end_of(line: &LogLine) -> LogLine {
 
 /// Splits a log into its frames. Returns `None` for the log of a terminal, which has none.
 fn frames(mut log: &[u8]) -> Option<Vec<(bool, &[u8])>> {
-    let (mut decoder, mut frames) = (Decoder::default(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut frames = Vec::new();
     while let Some(chunk) = decoder.next(&mut log).ok()? {
         frames.push((chunk.stream == Stream::Stderr, chunk.bytes));
     }

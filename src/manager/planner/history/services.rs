@@ -87,7 +87,8 @@ fn scaled(old: &Service, new: &Service) -> Option<Event> {
         Mode::Replicated { replicas } => Some(replicas),
         Mode::Global | Mode::GlobalJob | Mode::ReplicatedJob { .. } => None,
     };
-    let (from, to) = (replicas(old)?, replicas(new)?);
+    let from = replicas(old)?;
+    let to = replicas(new)?;
     let why = new.spec.autoscaled().map(|scaling| scaling.why.clone());
     (from != to).then(|| {
         (
@@ -123,6 +124,7 @@ fn updated(old: &Service, new: &Service) -> Option<Event> {
 
 fn new_image(old: &Service, new: &Service) -> Option<String> {
     let image = |service: &Service| Some(service.spec.read().ok()?.task.container.image);
-    let (from, to) = (image(old)?, image(new)?);
+    let from = image(old)?;
+    let to = image(new)?;
     (from != to).then(|| format!("its image changed from {from} to {to}"))
 }

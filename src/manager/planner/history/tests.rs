@@ -50,7 +50,8 @@ fn a_cancelled_move_has_one_entry() {
     let world = &mut world();
     world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
     world.starts(reservation(1, 1, "web", &[], &[]), serde_json::json!({}));
-    let (node, reason) = (node(1), "no response".to_owned());
+    let node = node(1);
+    let reason = "no response".to_owned();
     world.apply(Command::MarkNodeDown { node, reason });
     world.apply(Command::Move {
         because: MoveReason::Lost,
@@ -78,7 +79,8 @@ fn move_entries_include_the_reason() {
         Command::Reserve(reservation(1, 1, "web", &[], &[])),
         "web was placed on host1 (it fits)",
     );
-    let (node, reason) = (node(1), "no response".to_owned());
+    let node = node(1);
+    let reason = "no response".to_owned();
     check(
         world,
         Command::MarkNodeDown { node, reason },
@@ -121,7 +123,8 @@ fn wanted(image: &str, replicas: u8) -> DesiredService {
 
 #[test]
 fn service_changes_are_recorded() {
-    let (world, service) = (&mut world(), ServiceId::from_number(1));
+    let world = &mut world();
+    let service = ServiceId::from_number(1);
     world.apply(Command::SetSwarm {
         spec: String::new(),
         version: None,

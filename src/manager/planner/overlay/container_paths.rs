@@ -113,7 +113,8 @@ pub fn problems(
     results: &[Result<Response, impl Display>],
     running: &[Sample],
 ) -> Vec<NetworkProblem> {
-    let (mut found, mut broken) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut broken = BTreeSet::new();
     for (from, result) in all
         .iter()
         .zip(results)
@@ -162,7 +163,8 @@ mod tests {
             refused: all.iter().map(Sample::target).collect(),
             ..Response::default()
         });
-        let (silent, failed) = (Ok(Response::default()), Err("no image"));
+        let silent = Ok(Response::default());
+        let failed = Err("no image");
         for (results, running, expected) in [
             ([&refused, &refused], 2, ""),
             (

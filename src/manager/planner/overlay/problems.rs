@@ -27,7 +27,8 @@ const MAX_WARNINGS: usize = 3;
 /// Records that a node is up but its switch could not be queried, which is no fault of the switch.
 pub fn mark_unreachable(check: &mut NetworkCheck, node: &str, error: String) {
     if let Some(entry) = check.nodes.iter_mut().find(|one| one.node == node) {
-        (entry.state, entry.message) = (SwitchState::NodeDown, error);
+        entry.state = SwitchState::NodeDown;
+        entry.message = error;
     }
 }
 

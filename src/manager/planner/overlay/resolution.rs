@@ -65,7 +65,8 @@ impl Attached<'_> {
 
     /// Lets the engine query custom servers where possible, because it does so from the container's address.
     fn through_engine(&self, resolver: usize) -> Plan {
-        let (switches, own) = (&self.dns.switches, &self.dns.servers);
+        let switches = &self.dns.switches;
+        let own = &self.dns.servers;
         let in_reach = MAX_SERVERS.saturating_sub(switches.len());
         let are_attached = switches.iter().all(|it| self.overlay_of(*it).is_some());
         let engine_queries_all = !own.is_empty() && own.len() <= in_reach && are_attached;
@@ -168,15 +169,18 @@ mod tests {
         };
         let plan = attached.plan().expect("a plan");
         let redirect = plan.redirect.map(|servers| format!(" via {servers:?}"));
-        let (resolver, redirect) = (now_in[plan.resolver], redirect.unwrap_or_default());
-        let (upstream, single_labels) = (plan.upstream, plan.single_labels);
+        let resolver = now_in[plan.resolver];
+        let redirect = redirect.unwrap_or_default();
+        let upstream = plan.upstream;
+        let single_labels = plan.single_labels;
         let plan = format!("{resolver}: {upstream:?} {single_labels:?}{redirect}");
         assert_eq!(plan, expected, "{created_in:?} {now_in:?} {options}");
     }
 
     #[test]
     fn own_servers_are_left_to_the_engine_if_it_reaches_them() {
-        let (one, forwards) = ("192.0.2.1", "1: Servers([192.0.2.1]) Forward");
+        let one = "192.0.2.1";
+        let forwards = "1: Servers([192.0.2.1]) Forward";
         check(&[2], &[1, 2, 3], "", "2: Host Forward");
         check(&[1], &[1], "ndots", "1: Host Empty");
         check(&[1], &[1], "internal", "1: Refuse Forward");
@@ -194,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_container_without_its_first_switch_is_redirected() {
-        let (alone, both) = ("via [10.2.0.1]", "via [10.2.0.1, 127.0.0.11]");
+        let alone = "via [10.2.0.1]";
+        let both = "via [10.2.0.1, 127.0.0.11]";
         for (created_in, options, expected, servers) in [
             (&[][..], "", "Host Forward", alone),
             (&[1, 2], "", "Host Forward", alone),

@@ -29,7 +29,8 @@ const MIN_BACKUP_TIME: Duration = Duration::from_mins(1);
 pub(super) fn due(view: &View<'_>) -> BTreeSet<String> {
     let all = protection::volumes(view.cluster)
         .filter(|_| protection::repository(view.cluster).is_some());
-    let (mut groups, mut due) = (BTreeMap::new(), BTreeSet::new());
+    let mut groups = BTreeMap::new();
+    let mut due = BTreeSet::new();
     for volume in all.filter(|it| is_due(view, it)) {
         let name = &volume.spec.name;
         if !groups.contains_key(name) {
@@ -77,7 +78,8 @@ pub fn has_passed(now: Timestamp, last: Option<Timestamp>, interval: Duration) -
 /// Returns the volumes of a backup: this one, and those that share its pause and its schedule. With another schedule, a
 /// volume's snapshots would expire too early.
 pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
-    let (name, schedule) = (&volume.spec.name, volume.options().backup);
+    let name = &volume.spec.name;
+    let schedule = volume.options().backup;
     let mut groups = pause_groups(view, |it| {
         it.spec.name == *name || (schedule.is_some() && it.options().backup == schedule)
     });
@@ -86,10 +88,8 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
         .unwrap_or_else(|| BTreeSet::from([name.clone()]));
     let source = |name: String| {
         let volume = view.cluster.volume(&name)?;
-        let (options, mut labels) = (
-            volume.options(),
-            volume.spec.labels.clone().unwrap_or_default(),
-        );
+        let options = volume.options();
+        let mut labels = volume.spec.labels.clone().unwrap_or_default();
         labels.extend(volume.protection.labels.clone());
         labels.extend(volume.protection.overrides.clone());
         labels.remove(labels::TEAM);
@@ -192,10 +192,8 @@ pub fn parse_location(
     let (scheme, rest) = rest
         .split_once("://")
         .unwrap_or(("https", rest.trim_start_matches("//")));
-    let (scheme, mut parts) = (
-        scheme.to_ascii_lowercase(),
-        rest.split('/').filter(|it| !it.is_empty()),
-    );
+    let scheme = scheme.to_ascii_lowercase();
+    let mut parts = rest.split('/').filter(|it| !it.is_empty());
     let host = parts.next().ok_or_else(invalid)?;
     // The keeper asks the server whether the host names a bucket.
     let name = parts
@@ -222,10 +220,8 @@ pub fn parse_location(
 
 /// Amazon accepts a bucket's requests only at a host of its region. A region in the host's name wins over the given one.
 fn host_and_region(host: &str, given: Option<&str>) -> (String, String) {
-    let (host, given) = (
-        host.to_ascii_lowercase(),
-        given.map_or(DEFAULT_REGION, str::trim),
-    );
+    let host = host.to_ascii_lowercase();
+    let given = given.map_or(DEFAULT_REGION, str::trim);
     let amazons = [".amazonaws.com", ".amazonaws.com.cn"]
         .iter()
         .find_map(|it| host.strip_suffix(it));
@@ -371,7 +367,8 @@ impl Restore {
             ),
         };
         check_local_name(&name).map_err(RestoreError::InvalidName)?;
-        let (existing, record) = (node_of(&name)?, view.cluster.volume(&name));
+        let existing = node_of(&name)?;
+        let record = view.cluster.volume(&name);
         record.map_or(Ok(()), |record| record.spec.check_protectable())?;
         if existing.is_some() && !self.overwrite {
             return Err(RestoreError::Exists(name));

@@ -182,7 +182,8 @@ pub fn usable_copy(
     let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
         return Err(PromotionObstacle::NoStandby(name.clone()));
     };
-    let (from, to) = (view.node_name(node), view.node_name(standby.node));
+    let from = view.node_name(node);
+    let to = view.node_name(standby.node);
     let Some(copy) = copy_of(statuses, volume) else {
         return Err(PromotionObstacle::StandbySilent {
             name: name.clone(),

@@ -122,7 +122,8 @@ pub fn backup_directory_step(
     statuses: &Statuses,
     volume: &Volume,
 ) -> Option<ProtectionStep> {
-    let (own, (node, identity)) = (&volume.protection, inspected(view, statuses, volume)?);
+    let own = &volume.protection;
+    let (node, identity) = inspected(view, statuses, volume)?;
     (own.backed_up.is_some() && own.backup_directory.identity.as_ref() != Some(&identity))
         .then_some(ProtectionStep::SetBackupDirectory { node, identity })
 }
@@ -140,7 +141,8 @@ fn standby_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option
         return Some(ProtectionStep::Unseal(seal));
     }
     if volume.options().replica.is_none() {
-        let (previous, node) = (Some(standby.pairing), None);
+        let previous = Some(standby.pairing);
+        let node = None;
         return Some(ProtectionStep::SetStandby { previous, node });
     }
     let copied = copy_of(statuses, volume).and_then(|it| it.age.and(it.identity));

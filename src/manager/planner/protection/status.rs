@@ -18,7 +18,8 @@ pub fn of(
     volume: &Volume,
     failures: Vec<String>,
 ) -> VolumeStatus {
-    let (name, own) = (&volume.spec.name, &volume.protection);
+    let name = &volume.spec.name;
+    let own = &volume.protection;
     let primary = primary_status(statuses, volume);
     let round = primary.and_then(|it| it.round);
     let option = |label: &str| {
@@ -82,10 +83,8 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
         Ok(options) => options,
         Err(why) => return Vec::from_iter(volume.is_protected().then(|| why.to_string())),
     };
-    let (node, standby) = (
-        volume.primary(),
-        volume.protection.standby.map(|it| it.node),
-    );
+    let node = volume.primary();
+    let standby = volume.protection.standby.map(|it| it.node);
     let mut all = copies::disputes(view, statuses, &volume.spec.name);
     if options.backup.is_some() {
         match protection::repository(view.cluster) {

@@ -240,7 +240,8 @@ fn recognise(
     volume: &Volume,
     id: NodeId,
 ) -> Result<Whereabouts, Uncertainty> {
-    let (name, node) = (&volume.spec.name, view.node_name(id));
+    let name = &volume.spec.name;
+    let node = view.node_name(id);
     let recorded = volume.protection.identity.as_ref();
     match statuses.get(&id).and_then(|it| it.inspected.get(name)) {
         Some(Some(found)) if recorded.is_none_or(|it| it == found) => Ok(Whereabouts::on(id)),
@@ -270,7 +271,8 @@ struct Survey<'a> {
 
 impl Survey<'_> {
     fn whereabouts(&self) -> Result<Whereabouts, Uncertainty> {
-        let (view, name) = (self.view, &self.volume.spec.name);
+        let view = self.view;
+        let name = &self.volume.spec.name;
         let listing = self.listing()?;
         let mut node = self.newest(&listing)?;
         let installed = self.installed(node);
@@ -309,10 +311,12 @@ impl Survey<'_> {
 
     /// Returns the nodes that list a volume of this name. Fails unless all have reported.
     fn listing(&self) -> Result<Vec<NodeId>, Uncertainty> {
-        let (view, name) = (self.view, &self.volume.spec.name);
+        let view = self.view;
+        let name = &self.volume.spec.name;
         let mut listing = Vec::new();
         for node in view.cluster.nodes().filter(|it| !it.confirmed_lost) {
-            let (id, node) = (node.id, &node.name);
+            let id = node.id;
+            let node = &node.name;
             let seen = view.inventory.node(id);
             let Some(seen) = seen.filter(|it| view.is_observable(id) && it.volumes.is_known) else {
                 return Err(Uncertainty::NodeSilent(node.to_string()));
@@ -331,7 +335,8 @@ impl Survey<'_> {
 
     /// Returns the node whose volume has the newest data.
     fn newest(&self, listing: &[NodeId]) -> Result<NodeId, Uncertainty> {
-        let (view, name) = (self.view, &self.volume.spec.name);
+        let view = self.view;
+        let name = &self.volume.spec.name;
         let recorded = self.volume.location.bound();
         let promoted = listing
             .iter()
@@ -381,10 +386,8 @@ impl Survey<'_> {
     /// Returns false if a standby's copy cannot have come from this node.
     fn is_copy_of(&self, node: NodeId, standby: NodeId, copy: &CopyStatus) -> bool {
         let own = &self.volume.protection;
-        let (is_recorded, is_promoted) = (
-            self.volume.primary() == Some(node),
-            self.installed(node).is_some(),
-        );
+        let is_recorded = self.volume.primary() == Some(node);
+        let is_promoted = self.installed(node).is_some();
         let reported =
             (self.statuses.get(&node)).and_then(|it| it.identities.get(&self.volume.spec.name));
         let identity = reported

@@ -65,7 +65,8 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
 
 /// Handles a reservation with no create in progress. If a container still appears, the tombstone identifies it.
 fn without_container(view: &View<'_>, placement: &Placement) -> Action {
-    let (node, request) = (placement.node, placement.request);
+    let node = placement.node;
+    let request = placement.request;
     match placement.is_created_by_cluster() {
         _ if has_to_wait(view, placement) => Action::Requeue(PREDECESSOR_POLL_INTERVAL),
         true => Action::Run(node, Job::Recreate(request)),
@@ -190,7 +191,9 @@ fn failed_connect(
         return None;
     }
     let network = networks::unconnected_network(view, container, placement)?;
-    let (request, container, run) = (placement.request, container.id, placement.run);
+    let request = placement.request;
+    let container = container.id;
+    let run = placement.run;
     let starts = [Job::Start(container), Job::Restart { container, run }];
     let keeps_failing = |job| (progress.was_tried)(placement.node, job);
     let is_stuck = starts.iter().any(keeps_failing);
@@ -200,7 +203,8 @@ fn failed_connect(
 /// Frees the resources of a container that has ended, unless the cluster starts it again.
 fn ended(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<Action> {
     let Some(mut actions) = restart::of_ended(view, container, placement) else {
-        let (request, run) = (placement.request, placement.run);
+        let request = placement.request;
+        let run = placement.run;
         return vec![Action::Commit(Command::Exited { request, run })];
     };
     if !actions.is_empty() {
@@ -216,7 +220,8 @@ fn runs_unreserved(
     container: &Container,
     placement: &Placement,
 ) -> Option<Action> {
-    let (request, running) = (placement.request, container.state.is_up());
+    let request = placement.request;
+    let running = container.state.is_up();
     if !running || placement.holds_resources {
         return None;
     }
@@ -668,7 +673,8 @@ fn with_all_numbers(view: &View<'_>, id: NetworkId, mut overlay: Overlay) -> Ove
 
 /// Restores a returning node's number in a network, so that its containers keep their addresses.
 fn restore_node_number(record: &Network, own: &ClusterNetwork, node: NodeId) -> Option<Command> {
-    let (overlay, number) = (record.overlay.as_ref()?, own.number()?);
+    let overlay = record.overlay.as_ref()?;
+    let number = own.number()?;
     is_number_free(overlay, node, number).then(|| Command::AddNetwork {
         network: record.id,
         name: record.name.clone(),

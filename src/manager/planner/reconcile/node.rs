@@ -27,7 +27,8 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         return vec![Action::Commit(Command::MarkNodeDown { node: id, reason })];
     }
     if known.confirmed_lost && seen.health.liveness == Liveness::Ready {
-        let (node, is_off) = (id, false);
+        let node = id;
+        let is_off = false;
         return vec![Action::Commit(Command::ConfirmLost { node, is_off })];
     }
     if !seen.is_listed {
@@ -140,7 +141,8 @@ fn was_tried(progress: &Progress<'_>, action: &Action) -> bool {
 
 /// Records the engine's facts if they have changed.
 fn new_facts(view: &View<'_>, known: &Node, facts: &Facts) -> Option<Action> {
-    let (node, engine) = (known.id, engine_facts(facts, view.policy()));
+    let node = known.id;
+    let engine = engine_facts(facts, view.policy());
     let is_new = known.engine.as_ref() != Some(&engine);
     is_new.then_some(Action::Commit(Command::ReportNode { node, engine }))
 }

@@ -55,7 +55,8 @@ pub(super) fn of_started(
 }
 
 fn start(container: &Container, placement: &Placement) -> Action {
-    let (container, run) = (container.id, placement.run);
+    let container = container.id;
+    let run = placement.run;
     Action::Run(placement.node, Job::Restart { container, run })
 }
 

@@ -92,7 +92,8 @@ impl Demand {
         self.recent.push_front(sample);
         self.recent.truncate(2 * RECENT);
         self.now = now;
-        let (needed, stabilisation) = (self.needed(), self.limits.stabilisation);
+        let needed = self.needed();
+        let stabilisation = self.limits.stabilisation;
         self.peaks
             .retain(|(at, peak)| *peak > needed && now < *at + stabilisation);
         // A mean has the time of its middle sample.

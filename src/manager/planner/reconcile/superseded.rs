@@ -62,7 +62,8 @@ pub(super) fn stopping(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -
 /// Returns the node's volumes that only share a name with a cluster volume: the node joined with them although they are
 /// recorded elsewhere, or only superseded containers mount them.
 fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
-    let (cluster, inventory) = (view.cluster, view.inventory);
+    let cluster = view.cluster;
+    let inventory = view.inventory;
     let record = |name: &str| cluster.volume(name);
     let mut superseded = inventory.superseded_on(&node);
     // The move of a kept container has already superseded what it left behind.

@@ -123,7 +123,8 @@ impl World {
             };
             let facts = Facts::remembered(None, Timestamp::UNIX_EPOCH);
             let mut node = Node::new(Arc::new(info), facts, health);
-            (node.is_listed, node.usage_known) = (true, true);
+            node.is_listed = true;
+            node.usage_known = true;
             node
         });
         change(&mut seen);
@@ -444,7 +445,8 @@ fn node_becomes_ready_once_synced() {
     world.apply(remove);
     world.sees(1, |node| {
         node.health.liveness = Liveness::Ready;
-        (node.is_listed, node.usage_known) = (false, false);
+        node.is_listed = false;
+        node.usage_known = false;
     });
     assert_eq!(world.action_names(key), "");
     world.sees(1, |node| node.is_listed = true);
@@ -562,7 +564,8 @@ fn add_network(number: u8, node: Option<NodeId>) -> Command {
 #[test]
 fn a_container_joins_the_networks_that_it_is_seen_in() {
     let mut world = with_networks();
-    let (request, network) = (request(1), network(1));
+    let request = request(1);
+    let network = network(1);
     world.has(1, "web", &[1]);
     let check = |world: &mut World, seen: &[u8], expected: &str| {
         world.lists(1, "web", "running", seen);
@@ -588,7 +591,8 @@ fn a_late_connect_to_a_removed_network_is_undone() {
     let mut world = with_networks();
     let level = flotilla_state::SAFE_MOVES;
     world.apply(Command::RaiseFeatureLevel { level });
-    let (request, network) = (request(1), network(2));
+    let request = request(1);
+    let network = network(2);
     world.has(1, "web", &[2]);
     world.apply(Command::LeaveNetwork { request, network });
     let at_rest = BTreeSet::new();
@@ -612,7 +616,8 @@ fn a_late_start_in_a_removed_network_is_reverted() {
     let level = flotilla_state::SAFE_MOVES;
     world.apply(Command::RaiseFeatureLevel { level });
     world.has(1, "web", &[2]);
-    let (network, at_rest) = (network(2), BTreeSet::from([request(1)]));
+    let network = network(2);
+    let at_rest = BTreeSet::from([request(1)]);
     world.apply(Command::RemoveNetwork { network, at_rest });
     let stops = |world: &mut World, state: &str, seen: &[u8]| {
         world.lists(1, "web", state, seen);
@@ -629,7 +634,8 @@ fn a_late_start_in_a_removed_network_is_reverted() {
 fn only_an_adopted_container_keeps_a_network_that_was_removed_earlier() {
     let mut world = with_networks();
     world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
-    let (network, at_rest) = (network(2), BTreeSet::new());
+    let network = network(2);
+    let at_rest = BTreeSet::new();
     world.apply(Command::RemoveNetwork { network, at_rest });
     world.has(1, "web", &[]);
     world.lists(2, "db", "running", &[2]);
@@ -669,7 +675,8 @@ fn unused_networks_are_orphaned() {
     world.has(1, "web", &[2]);
     check(&world, 2, false);
     // The engine still has the container in a network until the deferred disconnect is done.
-    let (request, left) = (request(1), network(2));
+    let request = request(1);
+    let left = network(2);
     world.apply(Command::LeaveNetworkLater {
         request,
         network: left,
@@ -887,7 +894,8 @@ fn container_created_after_the_backup_gets_the_name() {
     world.has(1, "web", &[]);
     world.inventory.remove(&container(1));
     world.lists(2, "web", "running", &[]);
-    let (old, new) = (container(1), container(2));
+    let old = container(1);
+    let new = container(2);
     assert_eq!(world.action_names(Key::Container(new)), "");
     assert_eq!(world.action_names(Key::Container(old)), "ConfirmContainer");
     world.apply(Command::Remove {

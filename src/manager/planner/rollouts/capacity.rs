@@ -22,7 +22,8 @@ pub fn obstacles(
     caller: &Caller,
 ) -> BTreeMap<String, String> {
     let mut simulation = ScaleUpSimulation::new(Arc::new(draft.cluster.clone()), caller.clone());
-    let (mut wanted, mut obstacles) = (Vec::new(), BTreeMap::new());
+    let mut wanted = Vec::new();
+    let mut obstacles = BTreeMap::new();
     for id in draft.changes.iter().filter_map(changed_service) {
         let service = draft.cluster.service(id);
         match service.and_then(|service| Some((service, service.spec.read().ok()?.mode))) {

@@ -456,7 +456,8 @@ fn with_anonymous_volumes(saved: &[u8], mounts: &[Value]) -> Result<Vec<u8>, Api
         name.as_str()
             .is_none_or(|name| name.is_empty() || is_anonymous(name))
     };
-    let (host, mut taken) = (&root["HostConfig"], BTreeSet::new());
+    let host = &root["HostConfig"];
+    let mut taken = BTreeSet::new();
     let (unnamed, named): (Vec<_>, Vec<_>) = list(&host["Mounts"])
         .into_iter()
         .partition(|mount| mount["Type"] == "volume" && is_unnamed(&mount["Source"]));

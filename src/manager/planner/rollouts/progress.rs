@@ -40,7 +40,8 @@ enum State {
 
 /// Returns the outcome, once there is one. `term_age` is how long this manager has been the leader.
 pub fn decide(view: &View<'_>, rollout: &Rollout, term_age: Duration) -> Option<Verdict> {
-    let (mut working, mut crashing) = (Vec::new(), None);
+    let mut working = Vec::new();
+    let mut crashing = None;
     for (id, awaited) in &rollout.awaited {
         match state(view, rollout, *id, awaited) {
             State::Ready => {}
@@ -86,7 +87,8 @@ pub fn describe(view: &View<'_>, rollout: &Rollout) -> BTreeMap<String, String> 
 }
 
 fn state(view: &View<'_>, rollout: &Rollout, id: ServiceId, awaited: &Awaited) -> State {
-    let (name, is_reverted) = (&awaited.name, rollout.failure.is_some());
+    let name = &awaited.name;
+    let is_reverted = rollout.failure.is_some();
     let found = view
         .cluster
         .service(id)

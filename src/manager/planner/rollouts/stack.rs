@@ -197,7 +197,8 @@ impl Planner<'_> {
     ) -> Result<Option<PlannedChange>, Error> {
         let (text, missing) = with_current_files(&draft.cluster, self.stack, &wanted.spec)
             .map_err(Error::Rejected)?;
-        let (spec, auth) = (read(&text)?, wanted.registry_auth.as_deref());
+        let spec = read(&text)?;
+        let auth = wanted.registry_auth.as_deref();
         if let Some(file) = missing.first() {
             return Err(Error::Conflict(format!(
                 "service {} needs the {file}, which was removed",

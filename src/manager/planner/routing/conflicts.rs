@@ -23,7 +23,8 @@ pub(crate) fn of_container(
     owner: Option<&TeamName>,
     ingress: &ContainerIngress,
 ) -> Option<String> {
-    let (spec, group) = (ingress.spec(), ingress.group_id(owner));
+    let spec = ingress.spec();
+    let group = ingress.group_id(owner);
     let mut ports = ingress.ports.iter().filter(|port| port.is_routed);
     ports.find_map(|port| {
         let wanted = WantedRoutes {

@@ -103,7 +103,8 @@ fn backend(
     if container.state != RunState::Running {
         return None;
     }
-    let (protocol, node) = (protocol_of(id), container.host.id);
+    let protocol = protocol_of(id);
+    let node = container.host.id;
     let ingress = placement.ingress.as_ref()?;
     let target = ingress.port(protocol, id.number)?.target;
     let mut claims = placement.backend_ports();

@@ -196,10 +196,8 @@ fn task(
 ) -> Option<Backend> {
     let mut ports = container.ingress.iter().flatten();
     let port = ports.find(|port| port_id(port.protocol, port.number) == Some(id))?;
-    let (node, is_healthy) = (
-        container.host.id,
-        connections::is_healthy(cluster, container),
-    );
+    let node = container.host.id;
+    let is_healthy = connections::is_healthy(cluster, container);
     Some(Backend {
         container: ShortId::of(container.id.as_bytes()),
         node: node.to_string(),

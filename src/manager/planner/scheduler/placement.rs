@@ -227,7 +227,8 @@ impl Scheduler {
                         [] => waiting(ports),
                         _ => ports,
                     };
-                    let (node, team) = (chosen.node, input.caller.team.as_ref());
+                    let node = chosen.node;
+                    let team = input.caller.team.as_ref();
                     let publisher = Publisher { node, team };
                     let replaced = view.replaced(input).map(|replaced| replaced.request);
                     let mut numbers = ingress::share_ports(

@@ -182,7 +182,8 @@ impl Queue {
             has_generic: !input.wanted.generic.is_empty(),
             hold: Hold::default(),
         });
-        let (entry, is_new) = (&self.0[position], ticket.waited.is_zero());
+        let entry = &self.0[position];
+        let is_new = ticket.waited.is_zero();
         // A replacement takes the capacity of its predecessor. A container that joins another one belongs to work that has
         // begun, and the earlier creates may be waiting for that work to end.
         let passes = view.displaced(input).is_some()
@@ -256,7 +257,8 @@ impl Queue {
     fn enter(&mut self, mut new: Entry) -> usize {
         if let Some(position) = self.position(new.id, usize::MAX) {
             let known = &mut self.0[position];
-            (known.expires, known.attempt) = (new.expires, new.attempt);
+            known.expires = new.expires;
+            known.attempt = new.attempt;
             // An attempt that was delayed on its way has made the create seem younger.
             if known.since <= new.since {
                 return position;
@@ -267,7 +269,8 @@ impl Queue {
         let own = self.0.iter().rfind(|it| it.client == new.client);
         let current = self.0.first().map_or(0, |it| it.round);
         new.round = own.map_or(current, |last| last.round + 1);
-        let (id, client) = (new.id, new.client.clone());
+        let id = new.id;
+        let client = new.client.clone();
         self.0.push(new);
         self.sort(&client, id)
     }

@@ -143,7 +143,8 @@ pub fn with_socket_in(
     let field = |name| host?.get_folded(name);
     let socket_bind =
         |entry: Json<'_>| Bind::read(entry).filter(|bind| is_engine_socket(&bind.source));
-    let (mut sockets, mut covered) = (Vec::new(), Vec::new());
+    let mut sockets = Vec::new();
+    let mut covered = Vec::new();
     for list in ["Binds", "Mounts"].into_iter().filter_map(field) {
         for (index, entry) in list.elements().enumerate() {
             match socket_bind(entry) {

@@ -252,10 +252,8 @@ fn inherited_mounts_cannot_replace_a_scoped_socket() {
     let host = json!({"Binds": [BIND], "VolumesFrom": ["donor"]});
     let mount = &rewritten(&host)["HostConfig"]["Mounts"][0];
     assert_eq!(mount["Target"], "/var/run/docker.sock");
-    let (world, body) = (
-        world(),
-        json!({"Image": "it", "HostConfig": host}).to_string(),
-    );
+    let world = world();
+    let body = json!({"Image": "it", "HostConfig": host}).to_string();
     let parsed = Body::parse(body.as_bytes()).unwrap();
     let wanted = parsed.read().unwrap();
     for (number, is_accepted) in [(1, true), (2, false), (3, false)] {

@@ -36,7 +36,8 @@ pub(super) fn related_to<'a>(
 ) -> ImageIds {
     let stores = Stores::of(nodes.iter().copied());
     let mut pending: Vec<_> = ids.into_iter().collect();
-    let (mut related, mut tags) = (BTreeSet::new(), BTreeMap::new());
+    let mut related = BTreeSet::new();
+    let mut tags = BTreeMap::new();
     while let Some(id) = pending.pop() {
         if !related.insert(id) {
             continue;
@@ -145,7 +146,9 @@ mod tests {
                 let tag = format!("web:{name}");
                 world.points(&tag, &format!("a{image}"));
                 for alternate in alternates {
-                    let (tag, image, alternate_id) = (tag.clone(), id(image), id(alternate));
+                    let tag = tag.clone();
+                    let image = id(image);
+                    let alternate_id = id(alternate);
                     world.apply(Command::AddAlternateId { tag, image, alternate_id });
                 }
             }

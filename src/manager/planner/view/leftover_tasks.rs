@@ -64,10 +64,8 @@ impl View<'_> {
     }
 
     fn is_older_than_log(&self, container: &Container) -> bool {
-        let (node, created) = (
-            self.inventory.node(container.host.id),
-            container.created_nanos,
-        );
+        let node = self.inventory.node(container.host.id);
+        let created = container.created_nanos;
         let created = node.map_or(created, |it| it.to_own_clock(created));
         i128::from(created) < self.cluster.log_started_at().as_nanosecond()
     }
@@ -91,7 +89,8 @@ mod tests {
 
     #[test]
     fn only_former_tasks_on_a_new_node_are_left_over() {
-        let (known, unknown) = (ServiceId::from_number(1), ServiceId::from_number(2));
+        let known = ServiceId::from_number(1);
+        let unknown = ServiceId::from_number(2);
         let mut world = World::swarm(&[Resources::ZERO]);
         world.adds_autoscaled(known, Resources::ZERO);
         let endpoint = "tcp://10.0.0.2:2375";
@@ -125,10 +124,8 @@ mod tests {
                     labels::INGRESS: "",
                 },
             });
-            let (host, at) = (
-                "host".parse().expect("a name"),
-                endpoint.parse().expect("an endpoint"),
-            );
+            let host = "host".parse().expect("a name");
+            let at = endpoint.parse().expect("an endpoint");
             let info = Arc::new(NodeInfo::new(node(on), host, None, at, CLUSTER, false));
             let container = Container::read(item.to_string().as_bytes(), &info).expect("parses");
             let found = world.view(|view| view.is_leftover_task(&container));

@@ -195,7 +195,8 @@ mod tests {
         ] {
             let mut world = World::new(2);
             world.loses(1);
-            let (node, reason) = (node(1), String::new());
+            let node = node(1);
+            let reason = String::new();
             world.apply(Command::MarkNodeDown { node, reason });
             world.sees(1, |seen| {
                 seen.evidence = Arc::new(evidence.clone());

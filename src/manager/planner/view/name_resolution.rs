@@ -87,10 +87,8 @@ fn dns_client(
         .filter_map(|&(_, network)| Some((network, attachment(network, container.host.id)?)))
         .unzip();
     let own = overlays.iter().find(|overlay| overlay.id == network)?;
-    let (defaults, membership) = (
-        ContainerDns::default(),
-        container.overlay_memberships.first()?,
-    );
+    let defaults = ContainerDns::default();
+    let membership = container.overlay_memberships.first()?;
     let dns = container.details.as_ref()?.dns.as_deref();
     let attached = Attached {
         dns: dns.unwrap_or(&defaults),

@@ -199,7 +199,8 @@ pub fn program_image<'a>(
     node: &Node,
     program: Program,
 ) -> Result<&'a SwitchImage, MissingProgram> {
-    let (images, architecture) = (&view.settings.switch_images, &*node.facts.arch);
+    let images = &view.settings.switch_images;
+    let architecture = &*node.facts.arch;
     let image = match architecture {
         // The engine has not reported it yet.
         "" => images.iter().rfind(|it| it.program() == program),
@@ -365,10 +366,8 @@ pub fn configuration_without_members(
     located: &[Located],
 ) -> Option<Configuration> {
     let overlay = network.overlay.as_ref()?;
-    let (division, block) = (
-        SubnetLayout::of(overlay)?,
-        SubnetLayout::block_of(overlay, node)?,
-    );
+    let division = SubnetLayout::of(overlay)?;
+    let block = SubnetLayout::block_of(overlay, node)?;
     let is_in_use = overlay_nodes(view, network);
     let others = overlay.numbers.keys().filter(|other| **other != node);
     let former = overlay.former.iter();
@@ -463,10 +462,8 @@ pub fn address_conflict(
         };
         let mut others = running_in(view, network.id);
         let holder = others.find(|one| one.id != container.id && has_it(one))?;
-        let (reader, owner) = (
-            team_of(view.cluster, container),
-            team_of(view.cluster, &holder),
-        );
+        let reader = team_of(view.cluster, container);
+        let owner = team_of(view.cluster, &holder);
         let place = format!("{} on node {}", holder.name(), holder.host.name);
         Some(format!(
             "address {address} of network {} is in use by {}",

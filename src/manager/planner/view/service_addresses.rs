@@ -140,7 +140,8 @@ mod tests {
         let mut world = World::new(2);
         world.apply(Command::RaiseFeatureLevel { level: SERVICES });
         world.adds_network(1, "ov", "{}", Some(overlay("10.9.0.0/16", None)));
-        let (spec, version) = (String::new(), None);
+        let spec = String::new();
+        let version = None;
         world.apply(Command::SetSwarm { spec, version });
         let spec = json!({
             "Name": "web",
@@ -190,10 +191,8 @@ mod tests {
             }]);
             let tasks = self.cluster.tasks_of(web());
             let task = tasks.max_by_key(|task| task.number).expect("added").clone();
-            let (request, container) = (
-                RequestId::from_bytes([number; 16]),
-                ContainerId::from_bytes([number; 32]),
-            );
+            let request = RequestId::from_bytes([number; 16]);
+            let container = ContainerId::from_bytes([number; 32]);
             self.apply(Command::Reserve(Reservation {
                 owner: task.owner(),
                 ..reservation(number, number, &format!("web.{number}"), &[1], &[])
@@ -234,7 +233,8 @@ mod tests {
             node: node(number),
             until: Some(jiff::Timestamp::MAX),
         };
-        let (first, reason) = (node(1), "reboot".to_owned());
+        let first = node(1);
+        let reason = "reboot".to_owned();
         check(maintain(1), &[2]);
         check(maintain(2), &[1, 2]);
         check(

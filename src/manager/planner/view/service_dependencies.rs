@@ -65,7 +65,8 @@ impl View<'_> {
             return None;
         }
         dependencies.iter().find_map(|dependency| {
-            let (name, missing) = (&dependency.service, missing_of(self, service, dependency)?);
+            let name = &dependency.service;
+            let missing = missing_of(self, service, dependency)?;
             Some(format!(
                 "waits for service {name} to {missing} ({DEPENDS_ON})"
             ))

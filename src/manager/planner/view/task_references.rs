@@ -42,7 +42,8 @@ impl View<'_> {
 
     /// Returns the name of a task's container, under which its decision is kept.
     pub fn container_name_of(&self, task: &Task) -> Option<String> {
-        let (service, id) = (&self.cluster.service(task.service)?.name, task.id);
+        let service = &self.cluster.service(task.service)?.name;
+        let id = task.id;
         Some(match task.slot {
             Slot::Replica(number) => format!("{service}.{number}.{id}"),
             Slot::OnNode(node) => format!("{service}.{node}.{id}"),

@@ -164,10 +164,12 @@ impl World {
         let level = FEATURE_LEVEL;
         world.apply(Command::RaiseFeatureLevel { level });
         for (number, size) in (1..).zip(sizes) {
-            let (node, engine) = (node(number), engine(number, *size));
+            let node = node(number);
+            let engine = engine(number, *size);
             world.apply(Command::ReportNode { node, engine });
         }
-        let (spec, version) = (String::new(), None);
+        let spec = String::new();
+        let version = None;
         world.apply(Command::SetSwarm { spec, version });
         world
     }
@@ -268,7 +270,8 @@ impl World {
             may_still_run: false,
         };
         let mut seen = Node::new(Arc::new(info), facts, health);
-        (seen.is_listed, seen.usage_known) = (true, true);
+        seen.is_listed = true;
+        seen.usage_known = true;
         self.inventory.put_node(Arc::new(seen));
     }
 
@@ -279,7 +282,8 @@ impl World {
 
     /// Applies a command of an [`owner`], which must be accepted.
     pub fn apply_as(&mut self, team: &str, command: Command) {
-        let (request, at) = (RequestId::from_bytes([0; 16]), Timestamp::UNIX_EPOCH);
+        let request = RequestId::from_bytes([0; 16]);
+        let at = Timestamp::UNIX_EPOCH;
         let mut caller = Caller::local();
         caller.team = owner(team);
         let envelope = Envelope::new(request, caller, at, command);
@@ -349,7 +353,8 @@ impl World {
 
     /// Starts a container that was reserved.
     pub fn starts_reserved(&mut self, reserved: &Reservation, mut item: Value) -> Arc<Container> {
-        let (node, request) = (reserved.node, reserved.request);
+        let node = reserved.node;
+        let request = reserved.request;
         let number = request.as_bytes()[0];
         let container = ContainerId::from_bytes([number; 32]);
         item["Id"] = container.to_string().into();

@@ -53,7 +53,8 @@ const RESPONSE_MAX_BYTES: usize = 512 << 20;
 
 /// Handles the request of a client that is not an admin. Its role has the operation's permission.
 pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
-    let (operation, role) = (exchange.route.operation, exchange.peer.caller.role);
+    let operation = exchange.route.operation;
+    let role = exchange.peer.caller.role;
     let team = team_of(proxy, &exchange.peer.caller)?;
     // `docker inspect` tries each kind of object, and gives up at a refusal.
     if operation == Operation::PluginInspect {

@@ -110,7 +110,8 @@ async fn check_create(proxy: &Proxy, exchange: &mut Exchange) -> Result<(), ApiE
 }
 
 async fn check_update(proxy: &Proxy, exchange: &mut Exchange) -> Result<(), ApiError> {
-    let (query, body) = (exchange.query()?, exchange.read_body().await?);
+    let query = exchange.query()?;
+    let body = exchange.read_body().await?;
     let manager = &proxy.manager;
     manager.view(|view| projects::check_update_for_admin(view, &body))?;
     // Only the docker CLI deploys stacks. Its `service update` and `service rollback` each send one of these parameters.

@@ -58,7 +58,8 @@ pub(super) async fn normalise(exchange: &mut Exchange) -> Result<(), ApiError> {
 
 /// Replaces the body with JSON.
 pub(super) fn set_body(exchange: &mut Exchange, body: impl Into<Bytes>) {
-    let (body, headers) = (body.into(), exchange.request.headers_mut());
+    let body = body.into();
+    let headers = exchange.request.headers_mut();
     headers.remove(TRANSFER_ENCODING);
     headers.remove(CONTENT_LENGTH);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON_CONTENT_TYPE));

@@ -41,7 +41,8 @@ pub(super) async fn check(
     team: &Team,
     mut open: Vec<ContainerId>,
 ) -> Result<(), ApiError> {
-    let (cluster, mut seen) = (proxy.manager.cluster(), BTreeSet::new());
+    let cluster = proxy.manager.cluster();
+    let mut seen = BTreeSet::new();
     while let Some(id) = open.pop() {
         // The container's ID may not be committed yet.
         let by_label = || cluster.placement(proxy.fleet.inventory.get(&id)?.request?);

@@ -14,7 +14,8 @@ use crate::forward::reply::{self, Outcome, from_manager};
 
 /// Replaces the cluster key, with all that is derived from it, and the CA.
 pub(super) async fn rotate(proxy: &Proxy, request: KeyRotationRequest, caller: Caller) -> Outcome {
-    let (managers, core) = (managers(proxy)?, &proxy.manager.core);
+    let managers = managers(proxy)?;
+    let core = &proxy.manager.core;
     let revokes = request.revoke_certificates;
     if revokes && caller.certificate.is_some() {
         return Err(ApiError::conflict(

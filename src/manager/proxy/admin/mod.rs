@@ -300,7 +300,8 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
         let plan = proxy.manager.core.plan(None, losing.as_ref());
         return reply::ok_json(&plan.map_err(from_manager)?);
     };
-    let (create, count) = (create.to_string(), request.count.unwrap_or(1));
+    let create = create.to_string();
+    let count = request.count.unwrap_or(1);
     let mut corrected = Vec::new();
     let (mut body, _) = parse_body(create.as_bytes(), None, &mut corrected)?;
     let create = read_create(proxy, None, &mut body, ApiVersion::MAX).await?;

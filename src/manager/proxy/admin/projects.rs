@@ -70,8 +70,8 @@ pub(super) async fn perform(
             ))
         }
         Project::RollBack => {
-            let (request, project): (RollbackRequest, _) =
-                (read_json(body)?, find(proxy, name, &caller).await?);
+            let request: RollbackRequest = read_json(body)?;
+            let project = find(proxy, name, &caller).await?;
             let rollout = new_rollout(
                 request_id,
                 &caller,

@@ -24,13 +24,14 @@ pub(super) async fn perform(
     body: &Bytes,
     caller: Caller,
 ) -> Outcome {
-    let (protector, name) = (&proxy.manager.protector, |it: String| {
+    let protector = &proxy.manager.protector;
+    let name = |it: String| {
         proxy
             .manager
             .protector
             .volume_name(it)
             .map_err(from_manager)
-    });
+    };
     match operation {
         Protection::List => reply::ok_json(&protector.list(false)),
         Protection::Protect(volume) => respond(

@@ -80,7 +80,8 @@ pub(super) fn one(view: &View<'_>, node: &flotilla_model::Node, health: Option<H
 }
 
 fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
-    let (cluster, inventory) = (view.cluster, view.inventory);
+    let cluster = view.cluster;
+    let inventory = view.inventory;
     let name_of = |id: NodeId| cluster.node(id).map(|node| node.name.to_string());
     let containers = inventory.superseded_on(&node.id).into_iter();
     let mut all: Vec<_> = containers

@@ -53,7 +53,8 @@ pub(super) async fn deploy(
     caller: Caller,
     request_id: Option<RequestId>,
 ) -> Outcome {
-    let (request, manager): (StackDeploy, _) = (read_json(body)?, &proxy.manager);
+    let request: StackDeploy = read_json(body)?;
+    let manager = &proxy.manager;
     if manager.cluster().feature_level() < REVISIONS {
         return Err(ApiError::conflict(
             "an older manager cannot deploy a stack as a whole: upgrade all managers first",
@@ -168,7 +169,8 @@ fn obsolete_services(
 
 impl Validation<'_> {
     fn files(&self, request: &StackDeploy) -> Result<Vec<(Kind, FileSpec)>, ApiError> {
-        let (team, mut all) = (access::team_of(self.proxy, self.caller)?, Vec::new());
+        let team = access::team_of(self.proxy, self.caller)?;
+        let mut all = Vec::new();
         for (kind, specs) in [
             (Kind::Secret, &request.secrets),
             (Kind::Config, &request.configs),
@@ -192,7 +194,8 @@ impl Validation<'_> {
         spec: &str,
         registry_auth: Option<String>,
     ) -> Result<TargetService, ApiError> {
-        let (proxy, cluster) = (self.proxy, self.proxy.manager.cluster());
+        let proxy = self.proxy;
+        let cluster = self.proxy.manager.cluster();
         let (mut spec, mut pending) = with_current_files(&cluster, self.stack, spec)?;
         if self.is_dry_run {
             let mut missing = stored_spec::networks(&spec);

@@ -12,7 +12,8 @@ use crate::access::withdrawn;
 use crate::forward::reply::{self, Outcome, from_manager};
 
 pub(super) async fn list(proxy: &Proxy, caller: &Caller) -> Outcome {
-    let (cluster, mut teams) = (proxy.manager.cluster(), Vec::new());
+    let cluster = proxy.manager.cluster();
+    let mut teams = Vec::new();
     for team in cluster.teams().filter(|team| caller.sees(Some(&team.name))) {
         teams.push(describe(proxy, team, caller).await);
     }
@@ -20,7 +21,8 @@ pub(super) async fn list(proxy: &Proxy, caller: &Caller) -> Outcome {
 }
 
 pub(super) async fn create(proxy: &Proxy, request: TeamRequest, caller: Caller) -> Outcome {
-    let (name, cluster) = (name_of(&request.name)?, proxy.manager.cluster());
+    let name = name_of(&request.name)?;
+    let cluster = proxy.manager.cluster();
     if cluster.team(&name).is_ok() {
         return Err(ApiError::conflict(format!("team {name} already exists")));
     }

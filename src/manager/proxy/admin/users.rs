@@ -14,7 +14,8 @@ pub(super) fn list(proxy: &Proxy) -> Outcome {
 }
 
 pub(super) async fn set(proxy: &Proxy, request: UserRequest, caller: Caller) -> Outcome {
-    let (name, role) = (name_of(&request.name)?, request.role);
+    let name = name_of(&request.name)?;
+    let role = request.role;
     let before = proxy
         .manager
         .cluster()
@@ -40,7 +41,8 @@ pub(super) async fn remove(proxy: &Proxy, name: &str, caller: Caller) -> Outcome
             "No such user: {name} (`flotilla user ls` lists the users)"
         )));
     }
-    let (role, team) = (None, None);
+    let role = None;
+    let team = None;
     commit(proxy, User { name, role, team }, caller).await
 }
 

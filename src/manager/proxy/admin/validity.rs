@@ -37,7 +37,8 @@ pub(super) fn revocable(
         it.name.as_str() == client || it.serial.to_string() == client
     };
     let mut pending: Vec<_> = all.iter().filter(is_match).collect();
-    let (mut seen, mut valid) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut valid = BTreeSet::new();
     while let Some(one) = pending.pop() {
         if seen.insert(one.serial) {
             pending.extend(

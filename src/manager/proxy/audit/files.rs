@@ -71,7 +71,8 @@ impl Files {
             self.find_end()?;
             self.is_open = true;
         }
-        let (mut newest, mut lines) = (self.newest, Vec::new());
+        let mut newest = self.newest;
+        let mut lines = Vec::new();
         let next = |newest: Option<AuditMark>| newest.map_or(1, |it| it.number.saturating_add(1));
         let new_file = || {
             (
@@ -86,7 +87,8 @@ impl Files {
             .filter(|end| end.1 < self.file_bytes)
             .unwrap_or_else(new_file);
         for entry in entries {
-            let (number, previous) = (next(newest), newest.map(|it| it.hash));
+            let number = next(newest);
+            let previous = newest.map(|it| it.hash);
             let line = serde_json::to_vec(&Line {
                 number,
                 previous,
@@ -118,7 +120,8 @@ impl Files {
                 .skip(FILES_MAX)
                 .try_for_each(|(_, old)| fs::remove_file(old))?;
         }
-        (self.newest, self.end) = (newest, Some((path, length + lines.len() as u64)));
+        self.newest = newest;
+        self.end = Some((path, length + lines.len() as u64));
         Ok(())
     }
 
@@ -153,7 +156,9 @@ impl Files {
         visit: &mut dyn FnMut(DetailedAuditEntry),
         problems: &mut Vec<String>,
     ) -> io::Result<()> {
-        let (mut first, mut last, mut sizes) = (None, None::<AuditMark>, Vec::new());
+        let mut first = None;
+        let mut last = None::<AuditMark>;
+        let mut sizes = Vec::new();
         for (_, path) in self.list()? {
             let content = fs::read(path)?;
             sizes.push(content.len() as u64);
@@ -192,7 +197,8 @@ impl Files {
                 {
                     problems.push(format!("entries up to number {number} were replaced"));
                 }
-                (first, last) = (first.or(Some(number)), Some(here));
+                first = first.or(Some(number));
+                last = Some(here);
             }
         }
         let is_full = sizes.len() >= FILES_MAX
@@ -401,7 +407,8 @@ mod tests {
 
     #[test]
     fn rewritten_chain_differs_from_the_mark() {
-        let (original, forged) = (Scratch::new(), Scratch::new());
+        let original = Scratch::new();
+        let forged = Scratch::new();
         let mut files = original.open();
         append(&mut files, 0..3);
         append(&mut forged.open(), 1..9);

@@ -125,7 +125,8 @@ async fn read_own(proxy: &Proxy, selection: Selection) -> DetailedAuditLog {
     let mark = proxy.manager.cluster().audit_mark(id);
     let read = log.blocking(move |log| {
         log.flush();
-        let (mut newest, mut omitted) = (VecDeque::new(), 0);
+        let mut newest = VecDeque::new();
+        let mut omitted = 0;
         let mut problems = log.files.lock().read(mark, |entry| {
             if selection.matches(&entry.request) {
                 newest.push_back(entry);

@@ -86,7 +86,8 @@ mod tests {
             "test",
             String::new(),
         );
-        (entry.request.user, entry.request.verdict) = (user.to_owned(), verdict);
+        entry.request.user = user.to_owned();
+        entry.request.verdict = verdict;
         entry
     }
 

@@ -110,7 +110,8 @@ impl Pending {
     }
 
     fn read(&mut self, status: StatusCode, response: Json<'_>) {
-        let (entry, text) = (&mut self.entry, |field| response.get_folded(field)?.str());
+        let entry = &mut self.entry;
+        let text = |field| response.get_folded(field)?.str();
         if status == StatusCode::FORBIDDEN {
             entry.request.reason = shortened(&text("message").unwrap_or_default());
             return;

@@ -26,7 +26,8 @@ type Next = Result<String, ApiError>;
 type Change<'a> = &'a (dyn Fn(&Value) -> Result<Value, ApiError> + Sync);
 
 pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Next {
-    let (visitor, name) = (&visitor, form.text("name"));
+    let visitor = &visitor;
+    let name = form.text("name");
     tracing::info!(?action, name, caller = %visitor.peer.caller, "dashboard action requested");
     match action {
         Action::Create => create(visitor, &form).await,
@@ -138,10 +139,8 @@ async fn run(visitor: &Visitor, new: &NewWorkload) -> Next {
 }
 
 async fn create_container(visitor: &Visitor, new: &NewWorkload) -> Result<Value, ApiError> {
-    let (target, body) = (
-        format!("/containers/create?name={}", escaped(&new.name)),
-        new.container(),
-    );
+    let target = format!("/containers/create?name={}", escaped(&new.name));
+    let body = new.container();
     match visitor.post(&target, &body).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => pull(visitor, &new.image).await?,
         outcome => return outcome,

@@ -67,7 +67,8 @@ async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<B
     let body = collect_limited(body, ERROR_MAX_BYTES)
         .await
         .unwrap_or_default();
-    let (status, headers) = (parts.status, parts.headers);
+    let status = parts.status;
+    let headers = parts.headers;
     let message = EngineReply {
         status,
         headers,

@@ -62,7 +62,8 @@ async fn read(visitor: &Visitor, id: ContainerId) -> String {
 
 /// Demultiplexes a log. Returns `None` for a TTY log, which has no frames.
 fn without_frames(mut log: &[u8]) -> Option<Vec<u8>> {
-    let (mut decoder, mut text) = (Decoder::default(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut text = Vec::new();
     while let Some(chunk) = decoder.next(&mut log).ok()? {
         text.extend_from_slice(chunk.bytes);
     }

@@ -109,10 +109,8 @@ impl<T: Clone> Cached<T> {
         compute: impl Future<Output = T>,
     ) -> T {
         let mut cached = self.0.lock().await;
-        let (begun, changes) = (
-            clock::instant(),
-            (proxy.manager.core.applied(), proxy.fleet.ring.follow().0),
-        );
+        let begun = clock::instant();
+        let changes = (proxy.manager.core.applied(), proxy.fleet.ring.follow().0);
         if let Some(cached) = cached
             .as_ref()
             .filter(|cached| cached.is_valid(begun, changes))

@@ -69,7 +69,8 @@ struct Reader {
 /// Renders the log page. It stays available if its source disappears, which may be due to rescheduling.
 pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
     let unnamed = || ApiError::bad_parameter("open logs from a container, a service or a project");
-    let (proxy, source) = (&visitor.proxy, Source::of(query).ok_or_else(unnamed)?);
+    let proxy = &visitor.proxy;
+    let source = Source::of(query).ok_or_else(unnamed)?;
     let tail = match members(visitor, &source) {
         Ok((title, members)) => {
             let tail = open(proxy, &source, title)?;
@@ -241,7 +242,8 @@ impl Reader {
         let query = Query::parse_lossy(&format!(
             "stdout=1&stderr=1&timestamps=1&details=1&tail={SHOWN}&follow={follows}"
         ));
-        let (fleet, id) = (Arc::clone(&self.fleet), self.container.id);
+        let fleet = Arc::clone(&self.fleet);
+        let id = self.container.id;
         let mut log = ContainerLog::new(fleet, id, query, follows, has_terminal).lines();
         while let Some(line) = log.next().await {
             self.lines

@@ -33,7 +33,9 @@ pub(super) type Gathered = Result<Page, ApiError>;
 
 /// Builds the screen with the given name.
 pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Gathered {
-    let (name, search, role) = (query.text("name"), &Search::of(query), visitor.role);
+    let name = query.text("name");
+    let search = &Search::of(query);
+    let role = visitor.role;
     let list = |list: fn(&View<'_>, &Search) -> Page| {
         Ok(visitor.proxy.manager.view(|view| list(view, search)))
     };
@@ -116,7 +118,8 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 }
 
 async fn overview(visitor: &Visitor, query: &Query) -> Page {
-    let (proxy, search) = (&visitor.proxy, &Search::of(query));
+    let proxy = &visitor.proxy;
+    let search = &Search::of(query);
     let problems = problems::all(proxy).await;
     // Problems replace the node-loss plans on the page, and the scheduler has more urgent work then.
     let losses = match problems.is_empty() {
@@ -137,10 +140,8 @@ async fn overview(visitor: &Visitor, query: &Query) -> Page {
 }
 
 async fn alerts(visitor: &Visitor, search: &Search) -> Gathered {
-    let (all, manager) = (
-        visitor.get(admin_api::ALERTS).await?,
-        &visitor.proxy.manager,
-    );
+    let all = visitor.get(admin_api::ALERTS).await?;
+    let manager = &visitor.proxy.manager;
     let webhook = manager
         .cluster()
         .policy()
@@ -280,10 +281,8 @@ async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
 }
 
 async fn service(visitor: &Visitor, query: &Query) -> Gathered {
-    let (manager, service) = (
-        &visitor.proxy.manager,
-        find_service(visitor, query.text("name"))?,
-    );
+    let manager = &visitor.proxy.manager;
+    let service = find_service(visitor, query.text("name"))?;
     let (kept, container) = manager.view(|view| {
         let task = flotilla_dashboard::service::last_failure(view, &service);
         let kept = view
@@ -316,7 +315,8 @@ async fn service(visitor: &Visitor, query: &Query) -> Gathered {
 
 async fn project(visitor: &Visitor, query: &Query) -> Gathered {
     let name = query.text("name");
-    let (proxy, project) = (&visitor.proxy, find_project(visitor, name)?);
+    let proxy = &visitor.proxy;
+    let project = find_project(visitor, name)?;
     let has_member = |node: &Node| project.containers.iter().any(|one| one.host.id == node.id);
     let mut problems = problems::of_nodes(proxy, has_member).await;
     problems.extend(

@@ -105,7 +105,8 @@ impl Team {
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
-                let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
+                let team = Arc::clone(&self);
+                let proxy = Arc::clone(&proxy);
                 spawn_detached(tracing::debug_span!("browser", %address), async move {
                     let _permit = permit;
                     if let Err(error) = team.serve_connection(stream, &proxy).await {

@@ -128,7 +128,8 @@ fn between(
     until: Option<Timestamp>,
 ) -> VecDeque<Arc<LoggedEvent>> {
     let nanos = |time: Timestamp| i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
-    let (first, last) = (since.map_or(i64::MIN, nanos), until.map_or(i64::MAX, nanos));
+    let first = since.map_or(i64::MIN, nanos);
+    let last = until.map_or(i64::MAX, nanos);
     let in_time = |entry: &Arc<LoggedEvent>| {
         Event::parse(&entry.line).is_ok_and(|event| (first..=last).contains(&event.time_nanos))
     };

@@ -67,7 +67,8 @@ fn refused(error: ApiError) -> Reply {
 /// Handles plugin requests. A single-node cluster forwards them. Otherwise plugins can be listed, but must be managed
 /// on each engine.
 async fn plugins(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let (operation, name) = (exchange.route.operation, exchange.route.name.clone());
+    let operation = exchange.route.operation;
+    let name = exchange.route.name.clone();
     if let Some(host) = proxy.fleet.only() {
         let target = with_query(operation.target(&[&name]), exchange.raw_query());
         return forward(&host, &target, exchange).await;

@@ -63,7 +63,8 @@ pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<
         *exchange.request.body_mut() = full(body.clone());
     }
     let random_id = ContainerId::from_bytes(clock::random_bytes()).to_string();
-    let (operation, mut query) = (exchange.route.operation, exchange.query().ok()?);
+    let operation = exchange.route.operation;
+    let mut query = exchange.query().ok()?;
     let target = if operation == Operation::Commit {
         query.set("container", &random_id);
         with_query(operation.target(&[]), &query.encode())

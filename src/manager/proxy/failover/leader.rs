@@ -254,7 +254,8 @@ pub(crate) async fn forward_admin_request(
         }
         // Any manager can serve reads from its local state.
         if leader == Leader::Me || request.method() == Method::GET {
-            let (method, path) = (request.method(), request.uri().path());
+            let method = request.method();
+            let path = request.uri().path();
             let is_done = is_removal && attempt.is_repeated;
             if is_done && !admin::removes_known_member(proxy, method, path) {
                 return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
@@ -480,7 +481,8 @@ fn is_replaced(proxy: &Proxy, id: ContainerId, name: &str) -> bool {
 }
 
 async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
+    let name = exchange.name().to_owned();
+    let peer = exchange.peer.clone();
     let confirmed = confirm_container(proxy, &name, &peer).await;
     let outcome = look_up(proxy, exchange).await;
     if let Err(error) = confirmed

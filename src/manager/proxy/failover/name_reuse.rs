@@ -28,7 +28,8 @@ impl ReuseGuard {
             Operation::ImageRemove => proxy.manager.images.tag_before(name).map(|tag| tag.at),
             _ => None,
         };
-        let (caller, operation) = (&exchange.peer.caller, exchange.route.operation);
+        let caller = &exchange.peer.caller;
+        let operation = exchange.route.operation;
         let assigned =
             assigned.filter(|_| changed_object(proxy, caller, operation, name).is_some());
         if !exchange.attempt.is_repeated {

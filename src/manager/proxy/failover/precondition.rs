@@ -61,7 +61,8 @@ impl Precondition {
         if self.was_applicable {
             return;
         }
-        let (operation, caller) = (exchange.route.operation, &exchange.peer.caller);
+        let operation = exchange.route.operation;
+        let caller = &exchange.peer.caller;
         // Another owner's object must make no difference to the response.
         let Some(name) = &changed_object(proxy, caller, operation, exchange.name()) else {
             return;
@@ -250,7 +251,8 @@ impl Precondition {
         exchange: Exchange,
         mut outcome: Outcome,
     ) -> Outcome {
-        let (operation, status) = (exchange.route.operation, status_of(&outcome));
+        let operation = exchange.route.operation;
+        let status = status_of(&outcome);
         if status < StatusCode::BAD_REQUEST {
             return outcome;
         }

@@ -21,7 +21,8 @@ pub(crate) struct Rejection<'a> {
 /// Returns the status of the response that was lost. `None` if the rejection stands.
 pub(crate) fn lost_status(operation: Operation, rejection: Rejection<'_>) -> Option<StatusCode> {
     use Operation as O;
-    let (ok, no_content) = (StatusCode::OK, StatusCode::NO_CONTENT);
+    let ok = StatusCode::OK;
+    let no_content = StatusCode::NO_CONTENT;
     let is_missing = rejection.status == StatusCode::NOT_FOUND;
     // Engines have no distinct status for these errors.
     let mentions = |fragment: &str| rejection.message.contains(fragment);

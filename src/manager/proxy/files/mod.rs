@@ -33,7 +33,8 @@ pub(crate) async fn with_uploads(
     if !Permission::Deploy.is_held_by(caller.role, caller.team.is_some()) {
         return Ok((spec, Vec::new()));
     }
-    let (mut specs, report) = ([spec], report(exchange.headers())?);
+    let mut specs = [spec];
+    let report = report(exchange.headers())?;
     let resolved =
         proxy
             .manager

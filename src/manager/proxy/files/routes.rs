@@ -63,14 +63,16 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
             Leader::Nobody => wait.wait(Leader::Nobody).await?,
         }
     }
-    let (files, method) = (&proxy.manager.files, request.method().clone());
+    let files = &proxy.manager.files;
+    let method = request.method().clone();
     let parts: Vec<_> = path.split('/').skip(3).collect();
     let id = |text: &str| {
         text.parse::<Digest>()
             .map_err(|error| ApiError::bad_parameter(error.to_string()))
     };
     let missing = |error: flotilla_control::Error| ApiError::not_found(error.to_string());
-    let (caller, team) = (&peer.caller, peer.caller.team.as_ref());
+    let caller = &peer.caller;
+    let team = peer.caller.team.as_ref();
     let visible = || proxy.manager.view(|view| stored::list(view, caller));
     if let (["files", name, ..], Some(_)) = (parts.as_slice(), team)
         && visible().iter().all(|it| it.name != *name)
@@ -117,7 +119,8 @@ async fn push(
     caller: &Caller,
     is_dry_run: bool,
 ) -> Outcome {
-    let (files, team) = (&proxy.manager.files, caller.team.as_ref());
+    let files = &proxy.manager.files;
+    let team = caller.team.as_ref();
     let node = files
         .data_nodes(name)
         .map_err(from_manager)?
@@ -157,7 +160,8 @@ async fn push(
         files.note_push(name, upload).await.map_err(from_manager)?;
     }
     // An interrupted write would leave a truncated file.
-    let (files, name) = (Arc::clone(files), name.to_owned());
+    let files = Arc::clone(files);
+    let name = name.to_owned();
     let pushed =
         run_to_completion(async move { files.push(&name, upload.id, is_dry_run).await }).await;
     let pushed =

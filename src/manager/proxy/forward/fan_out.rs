@@ -54,8 +54,10 @@ impl Parts {
     /// if no node has the object.
     pub(crate) fn merge(self) -> Result<(Responses, Missing), ApiError> {
         let requests = self.0.len();
-        let (mut successes, mut missing) = (Vec::new(), Missing::default());
-        let (mut absent, mut failed) = (Vec::new(), Vec::new());
+        let mut successes = Vec::new();
+        let mut missing = Missing::default();
+        let mut absent = Vec::new();
+        let mut failed = Vec::new();
         for Part { host, response } in self.0 {
             match response {
                 Ok(reply) if reply.status.is_success() => successes.push((host, reply)),

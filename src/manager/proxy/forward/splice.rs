@@ -97,10 +97,8 @@ pub(crate) fn hijack_connection(
     guard: impl Send + 'static,
     interruption: Option<Interruption>,
 ) -> Reply {
-    let (span, host) = (
-        tracing::debug_span!("splice", node = %host.info.name),
-        Arc::clone(host),
-    );
+    let span = tracing::debug_span!("splice", node = %host.info.name);
+    let host = Arc::clone(host);
     let lost = async move { host.lost().await.to_string() };
     hijack_until(lost, span, response, client_side, guard, interruption)
 }

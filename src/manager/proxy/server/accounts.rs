@@ -88,7 +88,8 @@ pub(crate) async fn of_uid(uid: io::Result<u32>) -> Account {
 /// Returns the account at the other end of a loopback connection. sshd forwards a port as the user who has logged in.
 pub(crate) async fn of_loopback(stream: &TcpStream) -> Account {
     let uid = async {
-        let (client, server) = (stream.peer_addr()?, stream.local_addr()?);
+        let client = stream.peer_addr()?;
+        let server = stream.local_addr()?;
         tokio::task::spawn_blocking(move || owner_of_socket(client, server)).await?
     };
     of_uid(uid.await).await

@@ -41,7 +41,9 @@ pub(crate) async fn serve(
         stopping.clone(),
     ));
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let (proxy, peer, relay) = (Arc::clone(&proxy), peer.clone(), Arc::clone(&relay));
+        let proxy = Arc::clone(&proxy);
+        let peer = peer.clone();
+        let relay = Arc::clone(&relay);
         async move {
             Ok::<_, Infallible>(match grpc::is_call(request.headers()) {
                 true => relay.call(request).await,

@@ -183,8 +183,9 @@ pub(crate) async fn serve_to(
         };
         match accepted {
             Ok((client, is_over_limit)) => {
-                let (proxy, stopping, guard) =
-                    (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
+                let proxy = Arc::clone(&proxy);
+                let stopping = stopping.clone();
+                let guard = proxy.open.enter();
                 spawn_detached(tracing::debug_span!("client", peer = %client), async move {
                     let _guard = guard;
                     client.serve(audience, is_over_limit, proxy, stopping).await;
@@ -400,7 +401,8 @@ async fn serve_connection(
     let connection = Lingering::new(connection, cut_off.clone());
     let service_proxy = Arc::clone(&proxy);
     let service = hyper::service::service_fn(move |request| {
-        let (proxy, peer) = (Arc::clone(&service_proxy), peer.clone());
+        let proxy = Arc::clone(&service_proxy);
+        let peer = peer.clone();
         let cut_off = cut_off.clone();
         async move { Ok::<_, std::convert::Infallible>(proxy.respond(request, peer, cut_off).await) }
     });

@@ -72,7 +72,8 @@ async fn dispatch(proxy: &Arc<Proxy>, mut request: Request<Body>, peer: Peer) ->
         return outcome.map_err(|error| attempt::for_client(error, false));
     }
     admin::check_transport(&request, peer.transport)?;
-    let (is_change, mut is_repeated) = (!request.method().is_safe(), false);
+    let is_change = !request.method().is_safe();
+    let mut is_repeated = false;
     let reply =
         match leader::forward_admin_request(proxy, &mut request, &peer, &mut is_repeated).await {
             Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),

@@ -59,7 +59,8 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
             raw_hijack::reject_client(stream, &error, &proxy.identity()).await;
             return Err(io::Error::other("the client did not use TLS"));
         }
-        let (local, address) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        let local = stream.local_addr()?.ip();
+        let address = stream.peer_addr()?.ip();
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         if let Some(purpose) = Purpose::of(&start.client_hello())
             && let Some(managers) = &proxy.settings.managers

@@ -70,9 +70,11 @@ mod tests {
 
     #[tokio::test]
     async fn other_work_does_not_wait_for_a_burst_of_requests() {
-        let (turns, served) = (Arc::<Turns>::default(), Arc::<AtomicU64>::default());
+        let turns = Arc::<Turns>::default();
+        let served = Arc::<AtomicU64>::default();
         for _ in 0..1000 {
-            let (turns, served) = (Arc::clone(&turns), Arc::clone(&served));
+            let turns = Arc::clone(&turns);
+            let served = Arc::clone(&served);
             spawn_detached(tracing::Span::none(), async move {
                 turns.wait().await.unwrap();
                 turns.used_micros.fetch_add(TURN_MICROS / 2, Relaxed);

@@ -68,7 +68,8 @@ impl Monitoring {
     }
 
     pub(super) fn keep_log(&mut self, failed: FailedTask) {
-        let (service, id) = (failed.task.service, failed.task.id);
+        let service = failed.task.service;
+        let id = failed.task.id;
         self.retain_logs(|it| it.task.id != id);
         self.failed_tasks.push_back(Arc::new(failed));
         let tasks = self.failed_tasks.iter().map(|it| &it.task);

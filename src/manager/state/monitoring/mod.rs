@@ -112,7 +112,8 @@ impl Cluster {
 }
 
 pub(crate) fn step(cluster: &mut Cluster, step: MonitoringStep) -> Change {
-    let (now, services) = (cluster.now, cluster.services.clone());
+    let now = cluster.now;
+    let services = cluster.services.clone();
     let has_webhook = cluster.policy().monitoring.alert_webhook.is_some();
     let records = Arc::make_mut(&mut cluster.monitoring);
     match step {

@@ -89,7 +89,8 @@ impl Cluster {
         if project.is_stack {
             return self.services_in(project).next().is_some();
         }
-        let (revisions, failed) = (self.revisions(project), self.failed_rollback(project));
+        let revisions = self.revisions(project);
+        let failed = self.failed_rollback(project);
         let target =
             failed.and_then(|failed| revisions.iter().find(|it| it.number == failed.target));
         let services = revisions

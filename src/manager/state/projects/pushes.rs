@@ -16,7 +16,8 @@ impl Cluster {
 }
 
 pub(super) fn record(cluster: &mut Cluster, volume: String, version: Version) {
-    let (now, pushes) = (cluster.now, &mut cluster.projects_mut().pushes);
+    let now = cluster.now;
+    let pushes = &mut cluster.projects_mut().pushes;
     pushes.insert(volume, (now, version));
     if pushes.len() > MAX_PUSHES
         && let Some(oldest) = pushes

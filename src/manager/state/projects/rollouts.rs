@@ -167,7 +167,8 @@ impl Draft {
                 project: project.to_string(),
             });
         }
-        let (since, mut cluster) = (cluster.now, cluster.clone());
+        let since = cluster.now;
+        let mut cluster = cluster.clone();
         cluster
             .projects_mut()
             .rollouts
@@ -182,7 +183,8 @@ impl Draft {
     /// Applies a change. After an error, the draft must be discarded.
     pub fn push(&mut self, change: StackChange) -> Result<(), Refusal> {
         self.changes.push(change.clone());
-        let (cluster, project) = (&mut self.cluster, &self.project);
+        let cluster = &mut self.cluster;
+        let project = &self.project;
         match change {
             StackChange::Rotate(new) => {
                 let former = cluster
@@ -406,7 +408,8 @@ fn revert(cluster: &mut Cluster, project: &ProjectKey, rollout: Rollout, mut rea
     }
     let now = cluster.now;
     edit(cluster, project, |stored| {
-        (stored.since, stored.failure) = (now, Some(reason))
+        stored.since = now;
+        stored.failure = Some(reason);
     });
 }
 
@@ -448,7 +451,8 @@ fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failur
             rotation::update_other_users(cluster, *former);
         }
     }
-    let (at, projects) = (cluster.now, cluster.projects_mut());
+    let at = cluster.now;
+    let projects = cluster.projects_mut();
     projects.rollouts.remove(project);
     let history = projects.history_mut(project);
     let target = rollout

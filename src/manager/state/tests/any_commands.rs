@@ -277,7 +277,8 @@ fn is_request(command: &Command) -> bool {
 /// Returns the nodes whose reservations grew and exceed their capacity.
 fn overbooked(before: &Cluster, now: &Cluster) -> Vec<String> {
     let nodes = now.nodes().filter(|node| {
-        let (was, is) = (before.totals(node.id).claimed, now.totals(node.id).claimed);
+        let was = before.totals(node.id).claimed;
+        let is = now.totals(node.id).claimed;
         let has = node.capacity();
         let more = |was: u64, is: u64, has: u64| is > has && is > was;
         more(was.cpu_nanos, is.cpu_nanos, has.cpu_nanos)
@@ -301,7 +302,8 @@ proptest! {
             let envelope =
                 Envelope::new(request(0), Caller::local(), second(world.now), command.clone());
             let bytes = envelope.encode();
-            let (is_request, before) = (is_request(&command), world.cluster.clone());
+            let is_request = is_request(&command);
+            let before = world.cluster.clone();
             let outcome = world.apply(command);
             prop_assert!(world.cluster.monotonic_time() >= before.monotonic_time());
             if is_request {

@@ -38,7 +38,8 @@ fn encrypted() -> Cluster {
 
 #[test]
 fn encryption_begins_with_its_feature_level_and_outlasts_a_restore() {
-    let (cluster, mut restored) = (encrypted(), keyed(1));
+    let cluster = encrypted();
+    let mut restored = keyed(1);
     let snapshot = Cluster::snapshot(&cluster);
     assert!(!shows_a_node(&snapshot));
     assert!(keyed(2).restore(&snapshot).is_err() && Cluster::new().restore(&snapshot).is_err());

@@ -55,7 +55,8 @@ fn lose(world: &mut World) {
     let cluster = &world.cluster;
     let moves = [1, 2].map(|number| {
         let old = cluster.placement(request(number)).expect("exists");
-        let (new, create_spec_id) = (request(number + 10), blob(number + 10));
+        let new = request(number + 10);
+        let create_spec_id = blob(number + 10);
         Move {
             replaced: old.request,
             reservation: Some(Reservation::elsewhere(
@@ -105,7 +106,8 @@ fn a_cancelled_move_restores_the_whole_group() {
     assert!(cluster.networks().eq(before.networks()));
     assert_eq!(deferred::deferred_on(cluster, node(1)).count(), 0);
     assert_eq!(cluster.replaced_on(node(1)).count(), 0);
-    let (request, name) = (request(12), "data".to_owned());
+    let request = request(12);
+    let name = "data".to_owned();
     assert_eq!(
         Vec::from_iter(deferred::deferred_on(cluster, node(2)).cloned()),
         [
@@ -179,7 +181,8 @@ fn retention_begins_once_the_replaced_container_is_stopped() {
     };
     assert_eq!(since(&world), Some(None));
     world.now = 500;
-    let (node, request) = (node(1), request(1));
+    let node = node(1);
+    let request = request(1);
     let job = DeferredJob::RemoveContainer { request };
     world.ok(Command::JobDone { node, job });
     assert_eq!(since(&world), Some(Some(second(500))));

@@ -169,7 +169,8 @@ fn a_rotation_leaves_no_certificate_that_could_be_forged() {
         Err(Refusal::NoFingerprint { clients })
     );
     for number in [7, 8] {
-        let (serial, fingerprint) = (serial(1), fingerprint(number));
+        let serial = serial(1);
+        let fingerprint = fingerprint(number);
         world
             .apply(Command::SetFingerprint {
                 serial,

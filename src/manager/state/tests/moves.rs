@@ -75,7 +75,8 @@ fn create_spec_is_stale_until_it_covers_the_latest_change() {
 fn a_container_is_found_by_every_id_that_it_had() {
     let mut world = with_container(1, "web");
     for number in 2..=4 {
-        let (from, to) = (1 + number % 2, 2 - number % 2);
+        let from = 1 + number % 2;
+        let to = 2 - number % 2;
         world.ok(down(from));
         world.ok(Command::Move {
             volumes: None,

@@ -10,7 +10,8 @@ use crate::deferred;
 #[test]
 fn first_container_binds_the_network() {
     let mut world = World::new();
-    let (name, spec) = ("front".to_owned(), "{}".to_owned());
+    let name = "front".to_owned();
+    let spec = "{}".to_owned();
     world.ok(Command::AddNetwork {
         network: network(1),
         name: name.clone(),
@@ -185,7 +186,8 @@ fn disconnect_is_deferred_until_the_node_returns() {
             ..reservation(number, &format!("c{number}"), on)
         })
     };
-    let (request, network) = (request(1), network(1));
+    let request = request(1);
+    let network = network(1);
     let remove = |number: u8| Command::Remove {
         request: self::request(number),
     };
@@ -240,7 +242,8 @@ fn aliases_last_until_disconnect() {
     world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
     world.ok(add_network(1, None, None));
     world.ok(Command::Reserve(reservation(1, "c1", 1)));
-    let (request, network) = (request(1), network(1));
+    let request = request(1);
+    let network = network(1);
     let aliases = |world: &World| {
         let placement = world.cluster.placement(request).expect("exists");
         placement.aliases.get(&network).cloned().unwrap_or_default()
@@ -266,7 +269,8 @@ fn a_delayed_connect_keeps_its_aliases() {
     world.ok(Command::RaiseFeatureLevel { level });
     world.ok(add_network(1, None, None));
     world.ok(Command::Reserve(reservation(1, "c1", 1)));
-    let (request, network) = (request(1), network(1));
+    let request = request(1);
+    let network = network(1);
     let join = |names: &[&str], observed| Command::JoinNetwork {
         request,
         network,

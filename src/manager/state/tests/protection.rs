@@ -55,7 +55,8 @@ pub(super) fn replicated() -> World {
         request: request(1),
         container: container(1),
     });
-    let (previous, node) = (None, Some(node(2)));
+    let previous = None;
+    let node = Some(node(2));
     world.ok(step("data", ProtectionStep::SetStandby { previous, node }));
     world
 }
@@ -65,7 +66,8 @@ fn a_seal_keeps_the_standby_and_its_epoch() {
     let mut world = replicated();
     seal(&mut world, 7);
     let sealed = standby(&world);
-    let (previous, node) = (Some(sealed.pairing), None);
+    let previous = Some(sealed.pairing);
+    let node = None;
     for late in [
         ProtectionStep::EndEpoch(sealed.epoch),
         ProtectionStep::SetStandby { previous, node },

@@ -39,7 +39,8 @@ impl World {
     pub(super) fn with_swarm() -> Self {
         let mut world = Self::new();
         world.ok(Command::RaiseFeatureLevel { level: SERVICES });
-        let (spec, version) = (String::new(), None);
+        let spec = String::new();
+        let version = None;
         world.ok(Command::SetSwarm { spec, version });
         world
     }

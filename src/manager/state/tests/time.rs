@@ -7,7 +7,8 @@ use crate::protection::ProtectionStep;
 use crate::volume_holds::{Whereabouts, hold_recovered, is_unknown};
 
 fn set_time(world: &mut World, to: i64) {
-    let (from, to) = (second(world.now), second(to));
+    let from = second(world.now);
+    let to = second(to);
     world.now = to.as_second();
     world.ok(Command::SetTime { from, to });
 }
@@ -16,7 +17,8 @@ fn set_time(world: &mut World, to: i64) {
 fn backups_continue_their_history_after_the_clock_is_set_back() {
     let mut world = replicated();
     let volume = |world: &World| world.cluster.volume("data").unwrap().clone();
-    let (created, began) = (volume(&world).created, second(world.now));
+    let created = volume(&world).created;
+    let began = second(world.now);
     world.ok(step("data", ProtectionStep::BackedUp(began)));
     set_time(&mut world, -7200);
     // This one was running meanwhile.
@@ -29,7 +31,8 @@ fn backups_continue_their_history_after_the_clock_is_set_back() {
 fn restored_managers_keep_a_copy_that_was_paired_under_another_clock() {
     let mut world = replicated();
     let set_standby = |world: &mut World, number| {
-        let (previous, node) = (Some(standby(world).pairing), Some(node(number)));
+        let previous = Some(standby(world).pairing);
+        let node = Some(node(number));
         world.ok(step("data", ProtectionStep::SetStandby { previous, node }));
         standby(world).pairing
     };

@@ -9,7 +9,8 @@ use crate::superseded::superseded_volumes_on;
 use crate::volume_holds::{Whereabouts, hold_recovered};
 
 fn remove_node(number: u8) -> Command {
-    let (node, force) = (node(number), true);
+    let node = node(number);
+    let force = true;
     Command::RemoveNode { node, force }
 }
 
@@ -20,13 +21,15 @@ fn hold(world: &World) -> Option<Hold> {
 
 #[test]
 fn a_removed_nodes_volume_waits_for_a_restore_or_its_removal() {
-    let (name, spec) = ("data".to_owned(), flotilla_model::VolumeSpec::plain("data"));
+    let name = "data".to_owned();
+    let spec = flotilla_model::VolumeSpec::plain("data");
     let add = |on: Option<NodeId>| Command::AddVolume {
         spec: spec.clone(),
         on,
         is_created: on.is_some(),
     };
-    let (on, due) = (None, Vec::new());
+    let on = None;
+    let due = Vec::new();
     for end in [add(Some(node(2))), Command::RemoveVolume { name, on, due }] {
         let mut world = replicated();
         world.ok(step("data", ProtectionStep::BackedUp(second(0))));
@@ -47,7 +50,8 @@ fn a_node_and_its_standby_can_be_removed_once_the_standby_is_off() {
     world.ok(down(1));
     world.ok(down(2));
     assert!(world.refused(remove_node(1)).contains("confirm-lost"));
-    let (node, is_off) = (node(2), true);
+    let node = node(2);
+    let is_off = true;
     world.ok(Command::ConfirmLost { node, is_off });
     world.ok(remove_node(1));
     assert!(matches!(hold(&world), Some(Hold::Lost { .. })));
@@ -122,7 +126,8 @@ fn choosing_one_volumes_data_keeps_the_record_of_its_sibling() {
     };
     world.ok(add("log", 1));
     world.ok(step("log", ProtectionStep::BackedUp(second(0))));
-    let (name, volumes) = ("both".to_owned(), vec!["data".to_owned(), "log".to_owned()]);
+    let name = "both".to_owned();
+    let volumes = vec!["data".to_owned(), "log".to_owned()];
     world.ok(Command::Reserve(Reservation {
         name,
         volumes,
@@ -132,7 +137,8 @@ fn choosing_one_volumes_data_keeps_the_record_of_its_sibling() {
         request: request(2),
         container: container(2),
     });
-    let (off, is_off) = (node(2), true);
+    let off = node(2);
+    let is_off = true;
     world.ok(down(2));
     world.ok(Command::ConfirmLost { node: off, is_off });
     hold_recovered(&mut world.cluster);
@@ -152,13 +158,11 @@ fn only_a_promoted_copy_continues_the_backups_of_a_lost_volume() {
         let mut world = replicated();
         world.ok(step("data", ProtectionStep::BackedUp(second(0))));
         world.ok(remove_node(1));
-        let (name, found) = (
-            "data".to_owned(),
-            Whereabouts {
-                promoted,
-                ..Whereabouts::on(node(2))
-            },
-        );
+        let name = "data".to_owned();
+        let found = Whereabouts {
+            promoted,
+            ..Whereabouts::on(node(2))
+        };
         world.ok(Command::LocateVolume { name, found });
         let volume = world.cluster.volume("data").expect("a record");
         assert_eq!(volume.protection.was_lost, promoted.is_none());

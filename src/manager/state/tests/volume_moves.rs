@@ -84,7 +84,8 @@ fn a_volume_moves_with_its_containers_in_one_commit() {
 #[test]
 fn aborted_move_keeps_the_source_node() {
     let mut world = moving();
-    let (id, why) = (request(101), "no room".to_owned());
+    let id = request(101);
+    let why = "no room".to_owned();
     world.ok(Command::AbortVolumeMove { id, why });
     assert_eq!(place(&world), Some(node(1)));
     assert!(volume_moves::waits_for_volumes(&world.cluster, request(1)).is_some());

@@ -109,7 +109,9 @@ pub(super) fn save_volumes<'a>(
     staged: impl IntoIterator<Item = &'a Staged>,
 ) -> Result<Vec<Snapshot>> {
     let paths = Vec::from_iter(sources.keys().map(|it| path_of(it)));
-    let (lost, mut ids, mut saved) = (integrity::inspect(access, &paths)?, Vec::new(), Vec::new());
+    let lost = integrity::inspect(access, &paths)?;
+    let mut ids = Vec::new();
+    let mut saved = Vec::new();
     let result = sources
         .iter()
         .zip(staged)
@@ -237,7 +239,8 @@ fn save_volume(
         description: Some(serde_json::to_string(&description)?),
         ..draft(&repository, staged.time)?
     };
-    let (repository, path) = (repository.map(|it| it.to_indexed_ids())?, path_of(volume));
+    let repository = repository.map(|it| it.to_indexed_ids())?;
+    let path = path_of(volume);
     let (saved, readings) = save(&repository, &staged.tree, &path, snapshot, is_parent_lost)?;
     // The snapshot also has its root and the directory of all volumes.
     let counted = saved
@@ -332,12 +335,14 @@ fn save(
     snapshot: SnapshotFile,
     reads_all: bool,
 ) -> Result<(SnapshotFile, Readings)> {
-    let (backend, readings) = (&repository.backend, Readings::default());
+    let backend = &repository.backend;
+    let readings = Readings::default();
     let options = BackupOptions::default()
         .as_path(PathBuf::from(path))
         .parent_opts(ParentOptions::default().force(reads_all))
         .no_scan(true);
-    let (saving, filter) = (options.ignore_save_opts, &options.ignore_filter_opts);
+    let saving = options.ignore_save_opts;
+    let filter = &options.ignore_filter_opts;
     // A source omits its own directory, whose owner and mode are needed too.
     let parent = tree.parent().unwrap_or(tree);
     let saved = LocalSource::new(saving, &options.excludes, filter, &[parent]).and_then(|files| {

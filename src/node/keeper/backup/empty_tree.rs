@@ -45,7 +45,8 @@ pub(super) fn before_prune(access: &Access<'_>) -> Result<()> {
 /// Returns the IDs that the index has both for a directory and for data.
 fn ambiguous_ids(repository: &Repository) -> Result<BTreeSet<BlobId>> {
     let failed = |it| repository.backend.explain(it);
-    let (mut trees, mut data) = (BTreeSet::new(), Vec::new());
+    let mut trees = BTreeSet::new();
+    let mut data = Vec::new();
     for file in (repository.inner.stream_files::<IndexFile>()).map_err(failed)? {
         let (_, index) = file.map_err(failed)?;
         for blob in index.packs.iter().flat_map(|it| &it.blobs) {
@@ -70,8 +71,8 @@ fn store_both(access: &Access<'_>, ignores_index: bool) -> Result<()> {
                 if ignores_index {
                     repository.backend.ignore_index();
                 }
-                let (repository, source) =
-                    (repository.map(|it| it.to_indexed_ids())?, One(kind.clone()));
+                let repository = repository.map(|it| it.to_indexed_ids())?;
+                let source = One(kind.clone());
                 let saved = (repository.inner).archive(
                     &options,
                     &source,

@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn a_state_that_may_be_incomplete_has_no_parts() {
         let volume = tempfile::tempdir().unwrap();
-        let (volume, inbox) = (volume.path(), volume.path().join(INBOX));
+        let volume = volume.path();
+        let inbox = volume.join(INBOX);
         fs::create_dir(&inbox).unwrap();
         for name in ["a-00000000", "a-00000001", "b-00000001"] {
             fs::write(inbox.join(name), "").unwrap();

@@ -135,7 +135,8 @@ fn repair_index<S: rustic_core::Open>(repository: &Repository<S>) -> Result<()> 
 }
 
 fn quarantine_if_damaged<S>(repository: &Repository<S>, pack: &Id) -> Result<()> {
-    let (storage, path) = (&repository.backend.storage, path_of(FileType::Pack, pack));
+    let storage = &repository.backend.storage;
+    let path = path_of(FileType::Pack, pack);
     let Some(bytes) = unless_missing(storage.read(&path, None))? else {
         return Ok(());
     };
@@ -157,7 +158,8 @@ fn quarantine_if_damaged<S>(repository: &Repository<S>, pack: &Id) -> Result<()>
 fn incomplete_snapshots(repository: Repository) -> Result<Vec<SnapshotFile>> {
     // A snapshot is written after its index, so the snapshots are read first.
     let all = repository.matching_snapshots(|_| true)?;
-    let (mut walk, mut incomplete) = (Walk::new(repository)?, Vec::new());
+    let mut walk = Walk::new(repository)?;
+    let mut incomplete = Vec::new();
     for snapshot in all {
         if !walk.is_complete(snapshot.tree)? {
             incomplete.push(snapshot);

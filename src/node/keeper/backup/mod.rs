@@ -150,7 +150,9 @@ fn stage(
     context: &Context,
     sources: &BTreeMap<String, Source>,
 ) -> Result<BTreeMap<String, Staged>> {
-    let (host, mut stages, mut identities) = (&context.host, Stages::new(), Vec::new());
+    let host = &context.host;
+    let mut stages = Stages::new();
+    let mut identities = Vec::new();
     for (name, source) in sources {
         let volume = match source.accepts_new_directory {
             true => host.accept_volume(name)?,
@@ -193,7 +195,8 @@ fn work(context: &Context, id: &str, order: &Order) -> Result<Outcome> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    let (input, output) = (worker.stdin.take(), worker.stdout.take());
+    let input = worker.stdin.take();
+    let output = worker.stdout.take();
     thread::scope(|scope| {
         let exchange = scope.spawn(|| {
             input

@@ -72,7 +72,8 @@ pub(super) fn connect(
     may_create: bool,
 ) -> Result<(Secret, bool)> {
     let (unopened, backend) = unopened(storage)?;
-    let (credentials, failed) = (Credentials::password(&password.0), |it| backend.explain(it));
+    let credentials = Credentials::password(&password.0);
+    let failed = |it| backend.explain(it);
     let is_new = unopened.config_id().map_err(failed)?.is_none();
     let opened = match is_new {
         true => {
@@ -142,7 +143,8 @@ impl Repository {
 
     /// Returns the latest snapshot of each volume.
     pub(super) fn volumes(&self) -> Result<Outcome> {
-        let (all, mut latest) = (self.matching_snapshots(|_| true)?, BTreeMap::new());
+        let all = self.matching_snapshots(|_| true)?;
+        let mut latest = BTreeMap::new();
         for snapshot in &all {
             let names = snapshot
                 .paths
@@ -180,7 +182,8 @@ impl<S: rustic_core::Open> Repository<S> {
         path: &str,
         created_millis: Option<i64>,
     ) -> Result<Vec<SnapshotFile>> {
-        let (mut all, host_name) = (self.snapshots(path)?, &*self.host_name);
+        let mut all = self.snapshots(path)?;
+        let host_name = &*self.host_name;
         let origins = all.iter().map(origin);
         let own = origins.filter(|it| (it.0, it.1) == (host_name, created_millis));
         let replacements = own.map(|it| it.2).max().unwrap_or_default();
@@ -196,10 +199,8 @@ impl<S: rustic_core::Open> Repository<S> {
         retention: Retention,
     ) -> Result<()> {
         let own = self.own_snapshots(path, created_millis)?;
-        let (last, sequence) = (
-            own.last().map(Description::of),
-            Description::next_sequence(&own),
-        );
+        let last = own.last().map(Description::of);
+        let sequence = Description::next_sequence(&own);
         // The older snapshots may be the only ones with some files. After a wrong clock, the latest one may not be last.
         if last.is_some_and(|it| it.omitted.is_some() || it.sequence.saturating_add(1) < sequence) {
             return Ok(());
@@ -280,7 +281,8 @@ pub(super) fn damaged(why: &str) -> Error {
 }
 
 pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
-    let (summary, omitted) = (snapshot.summary.as_ref(), Description::of(snapshot).omitted);
+    let summary = snapshot.summary.as_ref();
+    let omitted = Description::of(snapshot).omitted;
     Snapshot {
         id: snapshot.id.to_hex().to_string(),
         volume: volume.to_owned(),

@@ -45,7 +45,8 @@ pub(super) fn restore(
         check_order(&all)?;
         check_latest_is_whole(&all)?;
     }
-    let (volume_name, id) = (volume.to_owned(), wanted.map(str::to_owned));
+    let volume_name = volume.to_owned();
+    let id = wanted.map(str::to_owned);
     let snapshot = match (all.pop(), id) {
         (Some(_), Some(id)) if !all.is_empty() => return Err(Error::AmbiguousId(id)),
         (Some(snapshot), _) => snapshot,
@@ -57,11 +58,9 @@ pub(super) fn restore(
         }
         (None, None) => return Err(Error::NoSnapshots(volume_name)),
     };
-    let (tree, marker, id) = (
-        directory.join(TREE),
-        directory.join(SNAPSHOT),
-        snapshot.id.to_hex(),
-    );
+    let tree = directory.join(TREE);
+    let marker = directory.join(SNAPSHOT);
+    let id = snapshot.id.to_hex();
     if fs::read_to_string(&marker).ok().as_deref() != Some(id.as_str()) {
         remove_all(&marker)?;
         remove_all(&tree)?;
@@ -135,7 +134,8 @@ fn check_latest_is_whole(snapshots: &[SnapshotFile]) -> Result<()> {
 }
 
 fn id_and_time(snapshot: &SnapshotFile) -> String {
-    let (id, time) = (snapshot.id.to_hex(), snapshot.time.timestamp());
+    let id = snapshot.id.to_hex();
+    let time = snapshot.time.timestamp();
     format!("{:.8} ({time:.0})", id.as_str())
 }
 
@@ -231,12 +231,10 @@ impl SnapshotReader {
             file_type: file_type.as_raw_mode(),
             device,
         };
-        let (meta, file) = (
-            &node.meta,
-            Kind::File {
-                size: node.meta.size,
-            },
-        );
+        let meta = &node.meta;
+        let file = Kind::File {
+            size: node.meta.size,
+        };
         match node.node_type {
             NodeType::Dir => Kind::Directory,
             NodeType::File if meta.links > 1 => {
@@ -260,7 +258,9 @@ impl SnapshotReader {
     /// `earlier` is what an interrupted attempt has written.
     fn read_file(&mut self, node: &Node, path: &TreePath, earlier: Option<&File>) -> Result<()> {
         // The flag says that the pending data is in the file already.
-        let (mut index, mut pending, mut is_written) = (0, Vec::new(), true);
+        let mut index = 0;
+        let mut pending = Vec::new();
+        let mut is_written = true;
         for id in node.content.iter().flatten() {
             let offset = index * BLOCK_BYTES as u64 + pending.len() as u64;
             let kept = earlier.and_then(|file| self.kept_blob(file, offset, id));
@@ -275,7 +275,8 @@ impl SnapshotReader {
             let whole = pending.len() - pending.len() % BLOCK_BYTES;
             for data in pending[..whole].chunks(BLOCK_BYTES) {
                 self.write(path, (index, data), earlier.map(|_| is_written))?;
-                (index, is_written) = (index + 1, is_kept);
+                index += 1;
+                is_written = is_kept;
             }
             pending.drain(..whole);
         }
@@ -322,7 +323,8 @@ impl SnapshotReader {
 }
 
 fn attributes(node: &Node) -> Attributes {
-    let (meta, mode) = (&node.meta, node.meta.mode.unwrap_or(0o700));
+    let meta = &node.meta;
+    let mode = node.meta.mode.unwrap_or(0o700);
     let special = SPECIAL_BITS.iter().filter(|(go, _)| mode & go != 0);
     let nanos = meta.mtime.unwrap_or_default().as_nanosecond();
     let extended = meta

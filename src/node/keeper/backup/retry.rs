@@ -46,7 +46,8 @@ impl Retry {
         mut attempt: impl FnMut() -> Result<T, Attempt>,
     ) -> io::Result<T> {
         let limit = self.limits[usize::from(self.has_succeeded.load(Ordering::Relaxed))];
-        let (mut first_failure, mut delay) = (None, FIRST_DELAY);
+        let mut first_failure = None;
+        let mut delay = FIRST_DELAY;
         loop {
             match attempt() {
                 Ok(value) => {

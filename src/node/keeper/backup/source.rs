@@ -75,8 +75,10 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let (root, name) = (self.root.clone(), self.name.clone());
-        let (backend, readings) = (Arc::clone(&self.backend), self.readings.clone());
+        let root = self.root.clone();
+        let name = self.name.clone();
+        let backend = Arc::clone(&self.backend);
+        let readings = self.readings.clone();
         let convert = move |entry: RusticResult<ReadSourceEntry<_>>| {
             let failed = |why: String| {
                 backend.fail_as(Cause::Stage, format!("cannot read the stage: {why}"))

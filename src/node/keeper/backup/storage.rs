@@ -84,7 +84,8 @@ impl Storage for Directory {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
-        let (mut found, mut rest) = (Vec::new(), vec![self.path(path)?]);
+        let mut found = Vec::new();
+        let mut rest = vec![self.path(path)?];
         while let Some(path) = rest.pop() {
             match fs::metadata(&path) {
                 Ok(it) if it.is_dir() => {
@@ -104,7 +105,8 @@ impl Storage for Directory {
     }
 
     fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>> {
-        let (mut file, mut bytes) = (File::open(self.path(path)?)?, Vec::new());
+        let mut file = File::open(self.path(path)?)?;
+        let mut bytes = Vec::new();
         let (offset, length) = range.unwrap_or((0, u32::MAX));
         file.seek(io::SeekFrom::Start(offset.into()))?;
         file.take(MAX_FILE_BYTES.min(length.into()))
@@ -287,10 +289,8 @@ impl WriteBackend for Backend {
 
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, bytes: BytesList) -> RusticResult<()> {
         self.check_healthy()?;
-        let (path, parts) = (
-            path_of(kind, id),
-            Vec::from_iter(bytes.slice().iter().map(|it| &it[..])),
-        );
+        let path = path_of(kind, id);
+        let parts = Vec::from_iter(bytes.slice().iter().map(|it| &it[..]));
         if kind == FileType::Key {
             self.new_key.get_or_init(|| path.clone());
         }

@@ -100,7 +100,8 @@ struct Setup {
 impl Setup {
     /// Creates a repository without a password, whose derivation takes long.
     fn new() -> Self {
-        let (fixture, key) = (Fixture::new(), MasterKey::default());
+        let fixture = Fixture::new();
+        let key = MasterKey::default();
         let path = fixture.directory.path().join("repository");
         let backend = Backend::new(Arc::new(Directory(path.clone())));
         let backends = RepositoryBackends::new(Arc::new(backend), None);
@@ -250,13 +251,17 @@ fn a_recreated_volume_neither_expires_nor_hides_the_earlier_snapshots() {
     keeps_the_earlier_snapshots(|it| it.volumes.1 += 1);
     keeps_the_earlier_snapshots(|it| it.directory.1 = "second");
     keeps_the_earlier_snapshots(|it| {
-        (it.directory, it.known) = (("other", "third"), (Some("second"), 0))
+        it.directory = ("other", "third");
+        it.known = (Some("second"), 0);
     });
     keeps_the_earlier_snapshots(|it| {
-        (it.directory, it.was_lost) = (("added again", "second"), true)
+        it.directory = ("added again", "second");
+        it.was_lost = true;
     });
     keeps_the_earlier_snapshots(|it| {
-        (it.directory, it.has_moved, it.known) = (("other", "third"), true, (Some("third"), 1))
+        it.directory = ("other", "third");
+        it.has_moved = true;
+        it.known = (Some("third"), 1);
     });
 }
 
@@ -268,11 +273,13 @@ fn a_moved_volume_continues_its_history() {
         setup.back_up(usize::MAX).unwrap();
     }
     // It has left and returned between two backups.
-    (setup.directory.1, setup.has_moved) = ("fourth", true);
+    setup.directory.1 = "fourth";
+    setup.has_moved = true;
     setup.known.0 = Some("fourth");
     setup.back_up(usize::MAX).unwrap();
     // Its node was removed and added again.
-    (setup.directory.0, setup.was_lost) = ("c", true);
+    setup.directory.0 = "c";
+    setup.was_lost = true;
     setup.back_up(usize::MAX).unwrap();
     assert_eq!(setup.list().len(), 2);
     assert_eq!(setup.restored(), describe(&setup.fixture.volume));
@@ -306,10 +313,8 @@ fn a_prune_keeps_the_data_of_a_backup_in_progress() {
     let mut setup = Setup::new();
     fs::write(setup.fixture.volume.join("file"), "content").unwrap();
     let id = setup.back_up(usize::MAX).unwrap().remove(0).id;
-    let (snapshot, aside) = (
-        setup.path.join("snapshots").join(id),
-        setup.path.join("aside"),
-    );
+    let snapshot = setup.path.join("snapshots").join(id);
+    let aside = setup.path.join("aside");
     fs::rename(&snapshot, &aside).unwrap();
     for may_rewrite in [true, false] {
         prune::run(&setup.access(usize::MAX), may_rewrite).unwrap();
@@ -357,12 +362,11 @@ fn a_file_that_looks_like_an_empty_directory_is_stored_again_for_each_prune() {
     fs::create_dir(volume.join("directory")).unwrap();
     fs::write(volume.join("file"), empty_tree::CONTENT).unwrap();
     setup.back_up(usize::MAX).unwrap();
-    let (began, (_, id)) = (
-        Timestamp::UNIX_EPOCH + clock::wall(),
-        Tree::default().serialize().unwrap(),
-    );
+    let began = Timestamp::UNIX_EPOCH + clock::wall();
+    let (_, id) = Tree::default().serialize().unwrap();
     prune::run(&setup.access(usize::MAX), true).unwrap();
-    let (repository, mut recent) = (setup.open(0), BTreeSet::new());
+    let repository = setup.open(0);
+    let mut recent = BTreeSet::new();
     for file in repository.inner.stream_files::<IndexFile>().unwrap() {
         let packs = file.unwrap().1.packs.into_iter();
         let blobs = packs
@@ -575,11 +579,13 @@ fn a_clock_that_is_behind_does_not_expire_the_new_snapshot() {
 #[test]
 fn the_latest_state_is_last_even_after_a_clock_that_was_ahead() {
     let setup = Setup::new();
-    let (access, directory) = (setup.access(usize::MAX), setup.fixture.directory.path());
+    let access = setup.access(usize::MAX);
+    let directory = setup.fixture.directory.path();
     let states = || access.step(|it| it.snapshots("/cluster")).unwrap();
     let save = |content| {
         fs::write(directory.join("part"), content).unwrap();
-        let (parts, scratch) = ([directory.join("part")], directory.join("inbox/whole"));
+        let parts = [directory.join("part")];
+        let scratch = directory.join("inbox/whole");
         save_state(&access, &parts, &scratch, Retention::default()).unwrap();
     };
     save("old");
@@ -636,7 +642,8 @@ fn a_restore_downloads_only_what_an_earlier_attempt_has_not_left() {
     fs::write(setup.fixture.volume.join("file"), &content).unwrap();
     setup.back_up(usize::MAX).unwrap();
     let target = tempfile::tempdir().unwrap();
-    let (tree, packs) = (target.path().join("tree"), Directory(setup.path.clone()));
+    let tree = target.path().join("tree");
+    let packs = Directory(setup.path.clone());
     let restore = || {
         restore(
             setup.open(0),
@@ -684,10 +691,8 @@ fn a_damaged_stage_is_not_backed_up() {
 #[test]
 fn no_snapshot_expires_while_one_lacks_data() {
     let mut setup = Setup::new();
-    let (file, packs) = (
-        setup.fixture.volume.join("file"),
-        Directory(setup.path.clone()),
-    );
+    let file = setup.fixture.volume.join("file");
+    let packs = Directory(setup.path.clone());
     fs::write(&file, "first").unwrap();
     let first = setup.back_up(usize::MAX).unwrap().remove(0).id;
     let (pack, _) = packs
@@ -717,10 +722,8 @@ fn no_snapshot_expires_while_one_lacks_data() {
 #[test]
 fn a_repository_is_created_only_on_request_and_where_nothing_is() {
     let setup = Setup::new();
-    let (storage, password) = (
-        Arc::new(Directory(setup.path.clone())),
-        Secret("password".to_owned()),
-    );
+    let storage = Arc::new(Directory(setup.path.clone()));
+    let password = Secret("password".to_owned());
     let config = storage.read("config", None).unwrap();
     assert!(storage.write_new("config", &[b"other"]).is_err());
     assert_eq!(storage.read("config", None).unwrap(), config);

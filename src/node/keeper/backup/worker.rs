@@ -72,7 +72,8 @@ fn ignore_abandoned_tree_loaders() {
 }
 
 fn limit_cpus() -> io::Result<()> {
-    let (allowed, mut chosen) = (sched_getaffinity(None)?, CpuSet::new());
+    let allowed = sched_getaffinity(None)?;
+    let mut chosen = CpuSet::new();
     let cpus = (0..CpuSet::MAX_CPU)
         .rev()
         .filter(|cpu| allowed.is_set(*cpu));

@@ -66,7 +66,8 @@ mod tests {
     use super::*;
 
     fn found(outer: &str, inner: &str) -> Found {
-        let (outer, inner) = (outer.to_owned(), inner.to_owned());
+        let outer = outer.to_owned();
+        let inner = inner.to_owned();
         Found { outer, inner }
     }
 

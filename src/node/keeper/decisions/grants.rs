@@ -80,7 +80,8 @@ impl Grants {
             return Verdict::default();
         };
         let grant = self.of(volume, now);
-        let (before, silence) = (grant.grantor.epoch, grant.silence(now));
+        let before = grant.grantor.epoch;
+        let silence = grant.silence(now);
         let is_granted = grant.grantor.request(*epoch, standby.seal.is_some(), now);
         let outdates_times = is_granted && (silence > SILENCE || !grant.earlier_silence.is_zero());
         if outdates_times {

@@ -118,7 +118,8 @@ mod tests {
 
     /// Returns a configuration with one job, whose repository is on a node with this key.
     fn configuration(key: Option<u8>) -> Configuration {
-        let (node, path) = ("b".to_owned(), "/srv".to_owned());
+        let node = "b".to_owned();
+        let path = "/srv".to_owned();
         let repository = Repository {
             location: Location::Directory { node, path },
             key: Secret(String::new()),
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn a_restarted_keeper_changes_no_repository_by_itself() {
-        let (mut jobs, mut stored) = (Jobs::default(), configuration(Some(1)));
+        let mut jobs = Jobs::default();
+        let mut stored = configuration(Some(1));
         stored.is_stored = true;
         stored
             .jobs
@@ -170,7 +172,8 @@ mod tests {
 
     #[test]
     fn a_job_that_was_cancelled_for_a_moment_starts_again() {
-        let (mut jobs, wanted) = (Jobs::default(), configuration(Some(1)));
+        let mut jobs = Jobs::default();
+        let wanted = configuration(Some(1));
         let started = jobs.start_new(&wanted).remove(0);
         jobs.forget(&started);
         assert_eq!(jobs.start_new(&wanted).len(), 1);
@@ -178,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_cancelled_job_is_reported_until_it_has_ended() {
-        let (mut jobs, cancelled) = (Jobs::default(), Configuration::default());
+        let mut jobs = Jobs::default();
+        let cancelled = Configuration::default();
         let started = jobs.start_new(&configuration(Some(1))).remove(0);
         jobs.start_new(&cancelled);
         assert_eq!(jobs.results().len(), 1);

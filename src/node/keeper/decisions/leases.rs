@@ -199,10 +199,8 @@ impl Leases {
 
     /// Returns the epoch of a volume's lease, if that is the current one.
     fn obeyed(&self, configuration: &Configuration, volume: &str) -> Option<u64> {
-        let (holder, primary) = (
-            self.holders.get(volume)?,
-            configuration.primaries.get(volume)?,
-        );
+        let holder = self.holders.get(volume)?;
+        let primary = configuration.primaries.get(volume)?;
         primary.epoch.filter(|it| *it == holder.epoch)
     }
 }
@@ -288,7 +286,8 @@ mod tests {
 
     #[test]
     fn the_standby_learns_of_a_lease_only_once_it_is_on_disk() {
-        let (mut leases, full) = (with_known_writers(), Err("the disk is full".to_owned()));
+        let mut leases = with_known_writers();
+        let full = Err("the disk is full".to_owned());
         exchange(&mut leases, 0, true, &full);
         assert_eq!(leases.requests(&primary(), "b")[0].2, None);
         assert_eq!(leases.contact("data"), Some(&full));

@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn only_the_keepers_own_stop_is_undone() {
         fn rebooted(case: &mut Case) {
-            (case.boot, case.configuration.boot) = ("second", Some("second".to_owned()));
+            case.boot = "second";
+            case.configuration.boot = Some("second".to_owned());
         }
         let stop = Stop {
             boot: "first".to_owned(),

@@ -192,9 +192,11 @@ impl Rounds {
         };
         for volume in group.keys() {
             let state = self.0.entry(volume.clone()).or_default();
-            (state.running, state.group) = (Some(task), group.clone());
+            state.running = Some(task);
+            state.group = group.clone();
             if task == Task::Capture {
-                (state.captured, state.next_capture) = (now, now);
+                state.captured = now;
+                state.next_capture = now;
             }
         }
         (group, task)
@@ -223,7 +225,9 @@ fn interval_of(group: &Group) -> Duration {
 fn is_same(one: &Group, other: &Group) -> bool {
     let options = |(name, it): (&String, &Primary)| {
         let mut options = it.clone();
-        (options.identity, options.has_just_arrived, options.epoch) = (None, false, None);
+        options.identity = None;
+        options.has_just_arrived = false;
+        options.epoch = None;
         (name.clone(), options)
     };
     one.iter().map(options).eq(other.iter().map(options))
@@ -260,7 +264,8 @@ mod tests {
     fn a_directory_is_reported_before_its_first_copy_unless_it_was_replaced() {
         let configuration = primary();
         let reported = [false, true].map(|is_replaced| {
-            let (mut rounds, own) = (Rounds::default(), &configuration.primaries["data"]);
+            let mut rounds = Rounds::default();
+            let own = &configuration.primaries["data"];
             rounds.identify("data", own, Some(("first".to_owned(), is_replaced)));
             let held = (&Leases::default(), &BTreeSet::new());
             rounds.status(&configuration, held, at(0))["data"]
@@ -272,7 +277,8 @@ mod tests {
 
     /// Returns the seconds before `end` at which a capture begins. It holds the writers for `held` milliseconds.
     fn captures(end: u64, held: u64, failure: impl Fn(u64) -> Option<Failure>) -> Vec<u64> {
-        let (mut rounds, mut all) = (Rounds::default(), Vec::new());
+        let mut rounds = Rounds::default();
+        let mut all = Vec::new();
         for second in 0..end {
             for (group, task) in rounds.start_due(&primary(), &in_contact(&primary()), at(second)) {
                 let is_capture = task == Task::Capture;
@@ -320,7 +326,8 @@ mod tests {
             other.group.clone_from(&name);
             configuration.primaries.insert(name, other);
         }
-        let (mut rounds, leases) = (Rounds::default(), in_contact(&configuration));
+        let mut rounds = Rounds::default();
+        let leases = in_contact(&configuration);
         let started = [&Leases::default(), &leases, &leases]
             .map(|it| rounds.start_due(&configuration, it, at(0)).len());
         assert_eq!(started, [0, MAX_CONCURRENCY, 0]);

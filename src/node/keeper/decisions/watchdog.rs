@@ -62,7 +62,8 @@ impl Watchdog {
     pub fn on_heartbeat(&mut self, heartbeat: Heartbeat, now: Duration) -> Actions {
         self.thawed
             .retain(|(cgroup, end)| heartbeat.pauses.get(cgroup) == Some(end));
-        (self.last, self.silent_polls) = (heartbeat, 0);
+        self.last = heartbeat;
+        self.silent_polls = 0;
         self.thaw_overdue(now)
     }
 
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_keeper_that_hangs_while_it_leaves_is_fenced() {
-        let (mut watchdog, leases) = (Watchdog::default(), [("data".to_owned(), at(0))].into());
+        let mut watchdog = Watchdog::default();
+        let leases = [("data".to_owned(), at(0))].into();
         let heartbeat = Heartbeat {
             leases,
             is_leaving: true,
@@ -178,10 +180,8 @@ mod tests {
     #[test]
     fn writers_are_fenced_before_their_lease_expires() {
         for (expiry, killed_at) in [(8, 5000), (4, 3500), (0, 500)] {
-            let (mut watchdog, leases) = (
-                Watchdog::default(),
-                [("data".to_owned(), at(expiry))].into(),
-            );
+            let mut watchdog = Watchdog::default();
+            let leases = [("data".to_owned(), at(expiry))].into();
             watchdog.on_heartbeat(
                 Heartbeat {
                     leases,

@@ -40,10 +40,8 @@ pub(crate) fn age_of(time: Duration) -> Duration {
 pub(crate) fn boot() -> &'static str {
     static BOOT: LazyLock<String> = LazyLock::new(|| {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
-        let (kernel, init) = (
-            read("/proc/sys/kernel/random/boot_id"),
-            read("/proc/1/stat"),
-        );
+        let kernel = read("/proc/sys/kernel/random/boot_id");
+        let init = read("/proc/1/stat");
         let started = init.rsplit(')').next().and_then(|it| it.split(' ').nth(20));
         format!("{} {}", kernel.trim(), started.unwrap_or_default())
     });

@@ -100,10 +100,8 @@ mod tests {
             (stat.st_dev, stat.st_ino)
         });
         let directory = tempfile::tempdir().unwrap();
-        let (process, writers) = (
-            directory.path().join("7"),
-            [testing::writer(directory.path(), "db")],
-        );
+        let process = directory.path().join("7");
+        let writers = [testing::writer(directory.path(), "db")];
         let nested = writers[0].cgroup.join("nested");
         [&process, &nested]
             .iter()

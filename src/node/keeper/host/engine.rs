@@ -130,7 +130,8 @@ impl Engine {
         let [since, until] = [period.start, period.end]
             .map(|it| format!("{}.{:09}", it.as_secs(), it.subsec_nanos()));
         let target = format!("/events?since={since}&until={until}&filters={filters}");
-        let (events, mut containers) = (self.send("GET", &target, None, TIMEOUT)?, Vec::new());
+        let events = self.send("GET", &target, None, TIMEOUT)?;
+        let mut containers = Vec::new();
         for event in serde_json::Deserializer::from_reader(events).into_iter::<Value>() {
             let actor = &event?["Actor"];
             if volumes.iter().any(|it| actor["ID"] == **it) {
@@ -220,7 +221,8 @@ impl Engine {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(request.as_bytes())?;
-        let (mut response, mut head) = (BufReader::new(stream), String::new());
+        let mut response = BufReader::new(stream);
+        let mut head = String::new();
         while response.read_line(&mut head)? > "\r\n".len() {}
         let status = head.split(' ').nth(1).and_then(|it| it.parse().ok());
         if let Some(status @ 200..400) = status {

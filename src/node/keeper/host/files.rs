@@ -20,7 +20,9 @@ pub(crate) fn of_host(path: impl AsRef<Path>) -> PathBuf {
 }
 
 fn resolve(root: &Path, path: &Path) -> PathBuf {
-    let (mut resolved, mut rest, mut links) = (root.to_owned(), path.to_owned(), 0);
+    let mut resolved = root.to_owned();
+    let mut rest = path.to_owned();
+    let mut links = 0;
     loop {
         let mut components = rest.components();
         let Some(first) = components.next() else {

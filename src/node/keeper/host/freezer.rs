@@ -106,7 +106,8 @@ impl Freezer {
 
     /// Begins to freeze containers.
     pub(crate) fn freeze(&self, reason: &Reason, writers: &[Writer]) -> Result<()> {
-        let (mut frozen, is_pause) = (self.frozen.lock(), matches!(reason, Reason::Copy(_)));
+        let mut frozen = self.frozen.lock();
+        let is_pause = matches!(reason, Reason::Copy(_));
         for Writer { cgroup, name, .. } in writers {
             if !frozen.contains_key(cgroup) && is_requested(cgroup) {
                 continue;
@@ -373,10 +374,8 @@ mod tests {
     #[ignore = "changes cgroups, so the suite `kernels` runs it in a virtual machine"]
     fn a_stock_kernel_freezes_and_thaws_a_writer() {
         let directory = tempfile::tempdir().unwrap();
-        let (cgroup, log) = (
-            Path::new(CGROUPS).join("writer"),
-            directory.path().join("log"),
-        );
+        let cgroup = Path::new(CGROUPS).join("writer");
+        let log = directory.path().join("log");
         fs::create_dir(&cgroup).unwrap();
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", "while true; do echo; done"]);
@@ -395,10 +394,8 @@ mod tests {
         }];
         let written = || fs::metadata(&log).unwrap().len();
 
-        let (freezer, reason) = (
-            Freezer::open(directory.path().join("frozen"), None),
-            Reason::copy(Duration::ZERO),
-        );
+        let freezer = Freezer::open(directory.path().join("frozen"), None);
+        let reason = Reason::copy(Duration::ZERO);
         freezer.freeze(&reason, &writers).unwrap();
         freezer.wait(&reason);
         assert!(freezer.are_frozen(&writers));
@@ -435,7 +432,8 @@ mod tests {
         set(&paused.cgroup, true).unwrap();
         let all = [copied, fenced.clone(), paused];
         let states = || all.each_ref().map(|it| is_requested(&it.cgroup));
-        let (file, fence) = (directory.path().join("frozen"), Reason::Fence("v".into()));
+        let file = directory.path().join("frozen");
+        let fence = Reason::Fence("v".into());
         let first = Freezer::open(file.clone(), None);
         first.freeze(&Reason::copy(Duration::ZERO), &all).unwrap();
         first.freeze(&fence, &[fenced]).unwrap();
@@ -472,10 +470,8 @@ mod tests {
     #[test]
     fn a_fence_does_not_wait_for_the_disk() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, writer) = (
-            directory.path().join("frozen"),
-            testing::writer(directory.path(), "db"),
-        );
+        let file = directory.path().join("frozen");
+        let writer = testing::writer(directory.path(), "db");
         let freezer = Freezer::open(file.clone(), None);
         // Opening a named pipe blocks until it has a reader.
         rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::RWXU).unwrap();
@@ -497,10 +493,8 @@ mod tests {
     fn a_failed_thaw_is_retried() {
         let directory = tempfile::tempdir().unwrap();
         let writers = [testing::writer(directory.path(), "db")];
-        let (freezer, reason) = (
-            Freezer::open(directory.path().join("frozen"), None),
-            Reason::copy(Duration::ZERO),
-        );
+        let freezer = Freezer::open(directory.path().join("frozen"), None);
+        let reason = Reason::copy(Duration::ZERO);
         freezer.freeze(&reason, &writers).unwrap();
         let obstacle = writers[0].cgroup.join("freezer.state");
         fs::create_dir(&obstacle).unwrap();

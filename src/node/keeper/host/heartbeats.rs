@@ -176,7 +176,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let writers = vec![testing::writer(directory.path(), "db"); 100];
         (0..50).for_each(|it| heartbeats.set_writers(&it.to_string(), &writers));
-        let (mut buffer, mut counts) = (vec![0; MAX_MESSAGE_BYTES], [0, 0]);
+        let mut buffer = vec![0; MAX_MESSAGE_BYTES];
+        let mut counts = [0, 0];
         for _ in 0..100 {
             heartbeats.send_leases(BTreeMap::new());
             while let Ok(length) = watchdog.recv(&mut buffer) {

@@ -24,7 +24,8 @@ pub(crate) fn run(
     command: &str,
     is_wanted: impl Fn() -> bool,
 ) -> Result<()> {
-    let (engine, writers) = (&host.engine, host.writers([volume])?);
+    let engine = &host.engine;
+    let writers = host.writers([volume])?;
     let writer = writers
         .iter()
         .min_by_key(|it| it.created)
@@ -43,7 +44,9 @@ pub(crate) fn run(
         TIMEOUT,
     )?;
     stream.get_ref().set_read_timeout(Some(POLL_INTERVAL))?;
-    let (began, mut output, mut buffer) = (clock::monotonic(), Vec::new(), vec![0; 64 << 10]);
+    let began = clock::monotonic();
+    let mut output = Vec::new();
+    let mut buffer = vec![0; 64 << 10];
     let ended = loop {
         match stream.read(&mut buffer) {
             Ok(0) => break Ok(()),

@@ -75,7 +75,8 @@ impl Host {
         let root = self.mount_point()?.ancestors().nth(3);
         let ids = root.and_then(|root| {
             let (user, group) = root.file_name()?.to_str()?.split_once('.')?;
-            let (user, group) = (user.parse().ok()?, group.parse().ok()?);
+            let user = user.parse().ok()?;
+            let group = group.parse().ok()?;
             Some(IdMap { user, group })
         });
         Ok(ids.unwrap_or_default())

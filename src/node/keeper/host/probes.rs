@@ -18,7 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits briefly until no health check of the writers would start within a pause of this length.
 pub(crate) fn wait_for_gap(engine: &Engine, writers: &[Writer], pause: Duration) {
-    let (started, limit) = (clock::monotonic(), pause.saturating_add(MARGIN * 4));
+    let started = clock::monotonic();
+    let limit = pause.saturating_add(MARGIN * 4);
     let would_fail = |writer: &Writer| {
         let details = engine.inspect(&writer.id).ok().flatten();
         details.is_some_and(|it| is_check_imminent(&it, clock::wall(), pause))

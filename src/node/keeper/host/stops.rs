@@ -67,7 +67,8 @@ impl Stops {
     ) -> Result<T> {
         let mut guard = self.records.lock();
         let records = self.loaded(&mut guard)?;
-        let (mut next, mut running) = (records.clone(), Vec::new());
+        let mut next = records.clone();
+        let mut running = Vec::new();
         for Writer { id, .. } in writers.iter().filter(|it| it.can_restart) {
             // A user may have stopped it since it was listed.
             if let Some(details) = self.engine.inspect(id)?.filter(is_running) {
@@ -99,7 +100,9 @@ impl Stops {
             return Ok(());
         };
         let records = self.loaded(&mut guard)?;
-        let (before, mut result, mut needs_leader) = (records.len(), Ok(()), false);
+        let before = records.len();
+        let mut result = Ok(());
+        let mut needs_leader = false;
         records.retain(|id, stop| match self.undo(id, stop, situation) {
             Ok(step) => {
                 needs_leader |= step == Step::AskLeader;
@@ -271,8 +274,8 @@ mod tests {
 
     impl Setup {
         fn new(database: Database) -> Self {
-            let (directory, database) =
-                (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(database)));
+            let directory = tempfile::tempdir().unwrap();
+            let database = Arc::new(Mutex::new(database));
             let shared = Arc::clone(&database);
             let engine = testing::engine(directory.path(), move |_, verb| {
                 let mut it = shared.lock();
@@ -285,7 +288,8 @@ mod tests {
                     "stop" => 204,
                     _ if it.has_lost_its_network => 404,
                     _ => {
-                        (it.is_stopped, it.run) = (false, it.run + 1);
+                        it.is_stopped = false;
+                        it.run += 1;
                         204
                     }
                 };

@@ -17,10 +17,12 @@ pub(super) fn engine(
     respond: impl Fn(&str, &str) -> (u16, Value) + Send + Sync + 'static,
 ) -> Engine {
     let socket = directory.join("engine.sock");
-    let (listener, respond) = (UnixListener::bind(&socket).unwrap(), Arc::new(respond));
+    let listener = UnixListener::bind(&socket).unwrap();
+    let respond = Arc::new(respond);
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, respond) = (BufReader::new(stream.unwrap()), Arc::clone(&respond));
+            let mut stream = BufReader::new(stream.unwrap());
+            let respond = Arc::clone(&respond);
             thread::spawn(move || {
                 let mut head = String::new();
                 while stream.read_line(&mut head).unwrap() > 2 {}

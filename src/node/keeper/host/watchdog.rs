@@ -36,11 +36,9 @@ pub fn run_watchdog() -> io::Result<()> {
     let socket = UnixDatagram::from(io::stdin().as_fd().try_clone_to_owned()?);
     socket.set_read_timeout(Some(POLL_INTERVAL))?;
     let keeper = getppid().ok_or(io::ErrorKind::NotFound)?;
-    let (mut watchdog, mut writers, mut buffer) = (
-        Watchdog::default(),
-        Writers::new(),
-        vec![0; MAX_MESSAGE_BYTES],
-    );
+    let mut watchdog = Watchdog::default();
+    let mut writers = Writers::new();
+    let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     loop {
         let actions = match socket.recv(&mut buffer) {
             Ok(0) => {

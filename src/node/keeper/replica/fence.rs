@@ -105,7 +105,8 @@ pub(crate) fn start(context: &Context) {
     for (volume, writers) in &*context.fence.writers.lock() {
         context.host.freezer.announce_writers(volume, writers);
     }
-    let (leases, configuration) = (context.fence.leases(), context.configuration());
+    let leases = context.fence.leases();
+    let configuration = context.configuration();
     (context.host.freezer).add_leases(leases.expiries(&configuration, clock::monotonic()));
 }
 
@@ -124,9 +125,12 @@ pub(crate) fn enforce(context: &Context) {
 
 /// Freezes the writers of the expired leases, and tells the watchdog about the others. Returns the expired ones.
 fn freeze_expired(context: &Context) -> BTreeSet<String> {
-    let (fence, freezer) = (&context.fence, &context.host.freezer);
-    let (configuration, now) = (context.configuration(), clock::monotonic());
-    let (expired, mut result) = (fence.leases().expired(&configuration, now), Ok(()));
+    let fence = &context.fence;
+    let freezer = &context.host.freezer;
+    let configuration = context.configuration();
+    let now = clock::monotonic();
+    let expired = fence.leases().expired(&configuration, now);
+    let mut result = Ok(());
     for volume in &expired {
         // Freezing a container that the engine is just starting again would hang that start.
         for writer in fence
@@ -146,9 +150,12 @@ fn freeze_expired(context: &Context) -> BTreeSet<String> {
 
 /// Keeps track of the writers, kills those of superseded volumes, and forgets obsolete leases, for ever.
 pub(crate) fn watch_writers(context: &Context) {
-    let (fence, mut refreshed, mut before) = (&context.fence, None, BTreeSet::new());
+    let fence = &context.fence;
+    let mut refreshed = None;
+    let mut before = BTreeSet::new();
     loop {
-        let (leases, now) = (fence.leases(), clock::monotonic());
+        let leases = fence.leases();
+        let now = clock::monotonic();
         let is_due = refreshed.is_none_or(|at| now >= at + WRITERS_INTERVAL);
         let watched = fence.leases.lock().watched(&context.configuration());
         (fence.writers.lock()).retain(|volume, _| watched.contains(volume));
@@ -167,7 +174,8 @@ pub(crate) fn watch_writers(context: &Context) {
 }
 
 fn refresh(context: &Context, volume: &str) -> Result<()> {
-    let (fence, duty) = (&context.fence, duty(&context.configuration(), volume));
+    let fence = &context.fence;
+    let duty = duty(&context.configuration(), volume);
     if duty == Duty::Release {
         return fence.release(volume);
     }
@@ -240,7 +248,8 @@ pub(crate) fn start_renewals(context: &Arc<Context>) -> io::Result<()> {
 
 /// Renews the leases with one standby node, for as long as there are any.
 fn renew_with(context: &Context, node: &str) {
-    let (fence, mut link) = (&context.fence, None);
+    let fence = &context.fence;
+    let mut link = None;
     loop {
         let configuration = context.configuration();
         let requests = fence.leases.lock().requests(&configuration, node);

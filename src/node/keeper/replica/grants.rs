@@ -64,7 +64,8 @@ impl Grantor {
         mut copies: BTreeMap<String, Option<Generation>>,
     ) -> BTreeMap<String, CopyStatus> {
         // The real clock may be too close to 1970 to subtract an age from.
-        let (mut grants, now) = (self.0.lock(), Duration::MAX);
+        let mut grants = self.0.lock();
+        let now = Duration::MAX;
         for copy in copies.values_mut().flatten() {
             copy.taken = now.saturating_sub(age_of(copy));
         }

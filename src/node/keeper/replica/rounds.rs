@@ -114,14 +114,17 @@ fn run(context: &Context, group: &Group, task: Task, held: &mut Duration) -> Res
         Ok(sent_bytes) => Ok(Round { pause, sent_bytes }),
         Err(error) => {
             context.unsent.lock().push(captured);
-            let (node, source) = (peer.name, Box::new(error));
+            let node = peer.name;
+            let source = Box::new(error);
             Err(Error::Transfer { node, source })
         }
     }
 }
 
 fn capture_group(context: &Context, group: &Group, held: &mut Duration) -> Result<Captured> {
-    let (host, mut stages, mut offers) = (&context.host, Stages::new(), Vec::new());
+    let host = &context.host;
+    let mut stages = Stages::new();
+    let mut offers = Vec::new();
     for (name, primary) in group {
         let volume = host.volume(name)?;
         if !primary.accepts(&volume.identity, volume.is_replaced) {

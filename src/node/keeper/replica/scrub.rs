@@ -64,11 +64,13 @@ pub(super) fn check_manifest(store: &Store, volume: &str) -> Result<()> {
 }
 
 fn compare(store: &Store, volume: &str, is_wanted: &dyn Fn() -> bool) -> Result<()> {
-    let (began, mut suspects) = (clock::steady(), None::<Faults>);
+    let began = clock::steady();
+    let mut suspects = None::<Faults>;
     let suspicions = store.hold(volume)?.generation.health.suspicions;
     for _ in 0..CONCURRENT_PASSES {
         let held = store.hold(volume)?;
-        let (manifest, tree) = (intact_manifest(&held), held.tree());
+        let manifest = intact_manifest(&held);
+        let tree = held.tree();
         fs::create_dir_all(&tree)?;
         drop(held);
         // Without it, a pass would not look into directories, and so suspect nothing in them.

@@ -308,7 +308,8 @@ impl Store {
 
     fn try_apply(&self, file: &Path, commit: &Commit, on_failure: OnFailure) -> Result<()> {
         for (volume, generation) in commit {
-            let (path, mut generation) = (self.path(volume), generation.clone());
+            let path = self.path(volume);
+            let mut generation = generation.clone();
             if fs::exists(path.join(JOURNAL))? {
                 let file_system = FileSystem::before_writes(&path)?;
                 match self.replay(&path) {
@@ -365,7 +366,8 @@ impl Store {
 
     /// Deletes the rest of a copy whose installation was interrupted, and given up, after its tree had left.
     fn delete_if_installed(&self, volume: &str) -> Result<()> {
-        let (record, tree) = (self.path(volume).join(INODE), self.path(volume).join(TREE));
+        let record = self.path(volume).join(INODE);
+        let tree = self.path(volume).join(TREE);
         if !fs::exists(&record)? {
             return Ok(());
         }
@@ -511,10 +513,8 @@ impl Transaction<'_> {
             remove_all(&path)?;
             fs::create_dir_all(path.join(TREE))?;
         }
-        let (new, mut space) = (
-            Writer::create(&path.join(NEXT_MANIFEST))?,
-            Space::of(&path)?,
-        );
+        let new = Writer::create(&path.join(NEXT_MANIFEST))?;
+        let mut space = Space::of(&path)?;
         let digest = if part.before.is_none() {
             let mut tree = TreeWriter::open(&path.join(TREE), self.store.ids)?;
             delta::receive(Reader::default(), new, input, |change, payload| {
@@ -547,11 +547,10 @@ impl Transaction<'_> {
     pub(crate) fn commit(&mut self, age: Duration) -> Result<()> {
         // The age may have been delayed behind the data.
         let age = age.max(clock::since(self.offered));
-        let (taken, moment) = (
-            clock::wall().saturating_sub(age),
-            clock::monotonic().checked_sub(age),
-        );
-        let (store, mut commit) = (self.store, Commit::new());
+        let taken = clock::wall().saturating_sub(age);
+        let moment = clock::monotonic().checked_sub(age);
+        let store = self.store;
+        let mut commit = Commit::new();
         for Part {
             offer,
             before,

@@ -37,7 +37,8 @@ fn open(directory: &Path) -> Store {
 fn changes(fixture: &mut Fixture, standby: &Path) -> Vec<u8> {
     fixture.capture();
     let base = Reader::open(&standby.join("copies/data/manifest")).unwrap_or_default();
-    let (stage, mut bytes) = (&fixture.stage, Vec::new());
+    let stage = &fixture.stage;
+    let mut bytes = Vec::new();
     let manifests = (base, Reader::open(&stage.manifest()).unwrap());
     let content = (Tree::open(&stage.tree()).unwrap(), stage.digest());
     delta::send(manifests, content, &mut bytes).unwrap();
@@ -93,7 +94,8 @@ proptest! {
     fn a_scrub_finds_any_damage_and_a_round_repairs_it(rounds in rounds(), damage in rounds()) {
         let mut fixture = Fixture::new();
         let standby = fixture.directory.path().canonicalize().unwrap().join("standby");
-        let (store, copy) = (open(&standby), standby.join("copies/data").join(TREE));
+        let store = open(&standby);
+        let copy = standby.join("copies/data").join(TREE);
         for edits in &rounds {
             edits.iter().for_each(|it| it.apply(&fixture.volume));
             deliver(&store, &changes(&mut fixture, &standby)).unwrap();
@@ -127,14 +129,13 @@ fn damaged_records_are_reported_and_repaired() {
     ];
     for (number, fault) in faults.into_iter().enumerate() {
         let mut fixture = Fixture::new();
-        let (standby, file) = (
-            fixture.directory.path().join("standby"),
-            fixture.volume.join("file"),
-        );
+        let standby = fixture.directory.path().join("standby");
+        let file = fixture.volume.join("file");
         fs::write(&file, "old").unwrap();
         deliver(&open(&standby), &changes(&mut fixture, &standby)).unwrap();
         fs::write(&file, "new").unwrap();
-        let (update, copy) = (changes(&mut fixture, &standby), standby.join("copies/data"));
+        let update = changes(&mut fixture, &standby);
+        let copy = standby.join("copies/data");
         fault(&copy, &open(&standby));
         let store = open(&standby);
         // It fails with a damaged manifest, and cannot be applied without the file.
@@ -207,7 +208,8 @@ fn a_copy_is_unapplied_from_the_start_of_a_commit() {
 fn a_slow_transfer_does_not_make_a_copy_seem_newer() {
     let mut fixture = Fixture::new();
     let standby = fixture.directory.path().join("standby");
-    let (store, bytes) = (open(&standby), changes(&mut fixture, &standby));
+    let store = open(&standby);
+    let bytes = changes(&mut fixture, &standby);
     let mut transaction = store.begin(&offer("first"), None).unwrap();
     let offered = clock::monotonic();
     transaction.receive(0, &mut &bytes[..]).unwrap();
@@ -251,7 +253,8 @@ fn a_copy_that_an_interrupted_promotion_has_used_is_made_again() {
 fn a_failing_update_does_not_hold_up_that_of_another_volume() {
     let mut fixture = Fixture::new();
     let standby = fixture.directory.path().join("standby");
-    let (store, whole) = (open(&standby), changes(&mut fixture, &standby));
+    let store = open(&standby);
+    let whole = changes(&mut fixture, &standby);
     for volume in ["a", "b"] {
         let mut offers = offer("first");
         volume.clone_into(&mut offers[0].volume);
@@ -291,10 +294,8 @@ fn a_stage_that_cannot_be_read_counts_as_damaged() {
 #[test]
 fn only_changed_blocks_are_sent() {
     let mut fixture = Fixture::new();
-    let (standby, file) = (
-        fixture.directory.path().join("standby"),
-        fixture.volume.join("table"),
-    );
+    let standby = fixture.directory.path().join("standby");
+    let file = fixture.volume.join("table");
     let random = |number: usize| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()).to_le_bytes();
     let mut content: Vec<_> = (0..5 * BLOCK_BYTES).flat_map(random).collect();
     fs::write(&file, &content).unwrap();
@@ -328,10 +329,8 @@ fn a_recreated_volume_does_not_replace_the_copy() {
 #[test]
 fn a_promotion_does_not_wait_for_a_silent_sender() {
     let directory = tempfile::tempdir().unwrap();
-    let (store, listener) = (
-        open(directory.path()),
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let store = open(directory.path());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let transaction = store
         .begin(&offer("first"), socket.try_clone().ok())
@@ -346,11 +345,10 @@ fn a_promotion_does_not_wait_for_a_silent_sender() {
 /// `fixtures/standby` is a store that crashed after a commit. The journal fills an empty copy.
 #[test]
 fn a_stored_journal_is_applied() {
-    let (directory, fixture) = (
-        tempfile::tempdir().unwrap(),
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/standby"),
-    );
-    let (standby, copy) = (directory.path(), directory.path().join("copies/data"));
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/standby");
+    let standby = directory.path();
+    let copy = directory.path().join("copies/data");
     fs::create_dir_all(copy.join(TREE)).unwrap();
     fs::create_dir(standby.join("commits")).unwrap();
     for file in [
@@ -361,7 +359,8 @@ fn a_stored_journal_is_applied() {
         fs::copy(fixture.join(file), standby.join(file)).unwrap();
     }
     let own = fs::metadata(standby).unwrap();
-    let (user, group) = (own.uid(), own.gid());
+    let user = own.uid();
+    let group = own.gid();
     let store = Store::open(standby.to_owned(), IdMap { user, group }).unwrap();
     store.complete_commits().unwrap();
     assert_eq!(store.generations()["data"].as_ref().unwrap().pairing, 1);

@@ -91,7 +91,8 @@ impl Attributes {
 
     /// Applies the owner and time to an entry that cannot be opened.
     pub(super) fn apply_at(&self, at: BorrowedFd<'_>, name: &[u8], ids: IdMap) -> io::Result<()> {
-        let ((user, group), flags) = (self.owner(ids), AtFlags::SYMLINK_NOFOLLOW);
+        let (user, group) = self.owner(ids);
+        let flags = AtFlags::SYMLINK_NOFOLLOW;
         fs::chownat(at, name, user, group, flags)?;
         Ok(fs::utimensat(at, name, &times(self.modified), flags)?)
     }

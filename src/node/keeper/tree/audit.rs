@@ -58,7 +58,8 @@ pub(crate) fn audit(
         is_wanted,
         faults: Faults::new(),
     };
-    let (root, path) = (File::open(root)?, TreePath::default());
+    let root = File::open(root)?;
+    let path = TreePath::default();
     if let Some((entry, _)) = audit.manifest.entry_if(|it| it.path == path)? {
         audit.check_attributes(&entry, &fs::fstat(&root)?, Some(root.as_fd()));
     }
@@ -71,7 +72,8 @@ pub(crate) fn audit(
 
 /// Writes a manifest in which the faulty parts match nothing that a volume can have. Returns its digest.
 pub(crate) fn correct(mut old: Reader, mut new: Writer, faults: &Faults) -> io::Result<Digest> {
-    let (mut rest, source) = (faults.iter().peekable(), Source::default());
+    let mut rest = faults.iter().peekable();
+    let source = Source::default();
     loop {
         let next = old.entry_if(|_| true)?.map(|(entry, _)| entry);
         let is_before = |path: &TreePath| next.as_ref().is_none_or(|it| *path < it.path);
@@ -218,7 +220,9 @@ impl Audit<'_> {
         };
         // The page cache would hide damage on the disk.
         fs::fadvise(file, 0, None, Advice::DontNeed)?;
-        let (mut buffer, mut cache, mut from) = (vec![0; BLOCK_BYTES], Writeback::default(), 0);
+        let mut buffer = vec![0; BLOCK_BYTES];
+        let mut cache = Writeback::default();
+        let mut from = 0;
         loop {
             self.check_wanted()?;
             let next = match only {

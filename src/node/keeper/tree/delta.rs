@@ -74,7 +74,8 @@ pub(crate) fn send(
     (mut tree, digest): (Tree, Digest),
     to: &mut impl Write,
 ) -> io::Result<()> {
-    let (mut buffer, mut encoder) = (vec![0; BLOCK_BYTES], Encoder::new());
+    let mut buffer = vec![0; BLOCK_BYTES];
+    let mut encoder = Encoder::new();
     loop {
         let next = current.entry_if(|_| true)?.map(|(entry, _)| entry);
         let is_gone = |old: &Entry| next.as_ref().is_none_or(|next| old.path < next.path);
@@ -101,7 +102,8 @@ pub(crate) fn send(
         let Kind::File { size } = entry.kind else {
             continue;
         };
-        let (mut file, mut writeback) = (None::<File>, Writeback::default());
+        let mut file = None::<File>;
+        let mut writeback = Writeback::default();
         while let Some(block) = current.block_if(|_| true)? {
             while let Some(old) = base.block_if(|index| index < block.index)? {
                 emit(Some(Change::Punch(old.index)), &[])?;

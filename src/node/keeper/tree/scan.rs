@@ -174,10 +174,8 @@ impl Scan<'_> {
             Kind::File { .. } => same.is_none(),
             _ => false,
         };
-        let (ids, needs_attributes) = (
-            self.pass.ids,
-            same.is_none() && !matches!(kind, Kind::HardLink(_)),
-        );
+        let ids = self.pass.ids;
+        let needs_attributes = same.is_none() && !matches!(kind, Kind::HardLink(_));
         let opened = needs_file
             .then(|| reopen(at, name, &stat))
             .transpose()
@@ -398,7 +396,8 @@ fn read_blocks(
     buffer: &mut [u8],
     mut each: impl FnMut(Block, &[u8]) -> io::Result<()>,
 ) -> io::Result<io::Result<()>> {
-    let (mut index, mut hole) = (0, 0);
+    let mut index = 0;
+    let mut hole = 0;
     while offset_of(index) < size {
         if offset_of(index) >= hole {
             let start = match fs::seek(file, SeekFrom::Data(offset_of(index))) {

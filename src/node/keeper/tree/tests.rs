@@ -21,8 +21,9 @@ const ATTRIBUTE: &str = "user.test";
 
 /// Describes every entry of a tree: type, mode, owner, time, attribute, content, and the first name of its inode.
 pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
-    let (mut all, mut first_names, mut rest) =
-        (BTreeMap::new(), BTreeMap::new(), vec![PathBuf::new()]);
+    let mut all = BTreeMap::new();
+    let mut first_names = BTreeMap::new();
+    let mut rest = vec![PathBuf::new()];
     while let Some(relative) = rest.pop() {
         let path = root.join(&relative);
         let meta = fs::symlink_metadata(&path).unwrap();
@@ -45,11 +46,9 @@ pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
         }
         let mut value = [0; 8];
         let value = lgetxattr(&path, ATTRIBUTE, &mut value).ok().map(|_| value);
-        let (mode, owner, time) = (
-            meta.mode(),
-            (meta.uid(), meta.gid()),
-            meta.modified().unwrap(),
-        );
+        let mode = meta.mode();
+        let owner = (meta.uid(), meta.gid());
+        let time = meta.modified().unwrap();
         all.insert(
             relative,
             format!("{mode:o} {owner:?} {time:?} {value:?} {}", content.finish()),
@@ -77,7 +76,8 @@ pub(crate) struct Edit(u8, PathBuf, PathBuf, u64, u8);
 impl Edit {
     pub(crate) fn apply(&self, root: &Path) {
         let Self(kind, path, other, position, value) = self;
-        let (path, other) = (root.join(path), root.join(other));
+        let path = root.join(path);
+        let other = root.join(other);
         let is_direct = |it: &Path| {
             it.parent()
                 .is_some_and(|at| at.canonicalize().is_ok_and(|real| real == at))
@@ -230,11 +230,10 @@ fn an_unreadable_clone_is_left_out_with_all_its_names() {
         std::thread::sleep(SETTLING_TIME);
     }
     // This is the manifest after a pass that has cloned every file.
-    let (manifest, next) = (fixture.stage.manifest(), fixture.stage.file("cloned"));
-    let (mut old, mut new) = (
-        Reader::open(&manifest).unwrap(),
-        Writer::create(&next).unwrap(),
-    );
+    let manifest = fixture.stage.manifest();
+    let next = fixture.stage.file("cloned");
+    let mut old = Reader::open(&manifest).unwrap();
+    let mut new = Writer::create(&next).unwrap();
     while let Some((entry, mut source)) = old.entry_if(|_| true).unwrap() {
         source.is_unhashed = matches!(entry.kind, super::Kind::File { .. });
         new.entry(&entry, source).unwrap();
@@ -249,7 +248,8 @@ fn an_unreadable_clone_is_left_out_with_all_its_names() {
     fixture.capture();
     let omitted = Vec::from_iter(fixture.stage.unreadable.keys().map(TreePath::to_string));
     assert_eq!(omitted, ["/bad", "/link"]);
-    let (digest, stage) = (fixture.stage.digest(), fixture.stage.tree());
+    let digest = fixture.stage.digest();
+    let stage = fixture.stage.tree();
     assert_eq!(digest_of(Reader::open(&manifest).unwrap()).unwrap(), digest);
     let mut expected = content(&fixture.volume);
     expected.retain(|path, _| !path.ends_with("bad") && !path.ends_with("link"));

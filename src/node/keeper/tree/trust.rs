@@ -103,7 +103,8 @@ impl Recheck {
     }
 
     pub(super) fn selects(self, path: &TreePath) -> bool {
-        let ((previous, now), period) = (self.span, self.period.max(1));
+        let (previous, now) = self.span;
+        let period = self.period.max(1);
         let offset = path.key() % period;
         (previous + offset) / period < (now + offset) / period
     }
@@ -116,11 +117,10 @@ mod tests {
     #[test]
     fn a_time_is_trusted_once_no_write_can_be_in_progress() {
         let mut stat = rustix::fs::stat("/").unwrap();
-        (stat.st_ctime, stat.st_ctime_nsec) = (1000, 1);
-        let (own, other) = (
-            [(stat.st_dev, stat.st_ino)],
-            [(stat.st_dev, stat.st_ino + 1)],
-        );
+        stat.st_ctime = 1000;
+        stat.st_ctime_nsec = 1;
+        let own = [(stat.st_dev, stat.st_ino)];
+        let other = [(stat.st_dev, stat.st_ino + 1)];
         for (began, now, asynchronous, expected) in [
             (1001, 1001, Some(other), true),
             // The process that wrote may have started after the writers were examined.

@@ -25,8 +25,10 @@ impl Writeback {
         if self.pending < BATCH_BYTES {
             return Ok(());
         }
-        let ((start, middle), end) = (self.batch, offset.saturating_add(length as u64));
-        (self.batch, self.pending) = ((middle, end), 0);
+        let (start, middle) = self.batch;
+        let end = offset.saturating_add(length as u64);
+        self.batch = (middle, end);
+        self.pending = 0;
         // This starts writing the new batch, and frees the pages of the one before.
         let length = NonZeroU64::new(end.saturating_sub(start));
         Ok(fadvise(file, start, length, Advice::DontNeed)?)

@@ -72,7 +72,8 @@ impl Socket {
     }
 
     fn exchange(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<Vec<Vec<u8>>> {
-        let (kind, payload) = (message.message_type(), Payload::encode(message));
+        let kind = message.message_type();
+        let payload = Payload::encode(message);
         self.send(&request(kind, flags | NLM_F_REQUEST, &payload))?;
         self.replies()
     }

@@ -118,7 +118,9 @@ fn selector(rule: &Rule) -> TcU32Selector {
     selector.keys = vec![TcU32Key::default(); rule.keys.len().max(1)];
     selector.nkeys = u8::try_from(selector.keys.len()).unwrap_or(u8::MAX);
     for (slot, key) in selector.keys.iter_mut().zip(&rule.keys) {
-        (slot.off, slot.val, slot.mask) = (key.offset, key.value, key.mask);
+        slot.off = key.offset;
+        slot.val = key.value;
+        slot.mask = key.mask;
     }
     selector
 }

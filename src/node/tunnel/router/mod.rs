@@ -76,7 +76,8 @@ impl Router {
     /// Applies a configuration. The sessions of removed peers and keys end at once.
     pub(crate) fn configure(&mut self, configuration: &Configuration, keys: &Keyring) {
         if self.keys.public() != keys.public() {
-            (self.keys, self.admission) = (keys.clone(), Admission::new(keys));
+            self.keys = keys.clone();
+            self.admission = Admission::new(keys);
         }
         self.policy = Policy::new(configuration);
         let mut previous = std::mem::take(&mut self.peers);
@@ -203,7 +204,8 @@ impl Router {
         let Some(peer) = self.peers.get(&id) else {
             return;
         };
-        let (limit, measured) = (peer.path.mtu.limit(), peer.path.mtu.measured());
+        let limit = peer.path.mtu.limit();
+        let measured = peer.path.mtu.measured();
         let mut fragment_id = self.last_fragment_id;
         frame.split(limit.into(), &mut fragment_id, |mut packet| {
             if let Some((mtu, header)) = measured.zip(Header::parse(&packet)) {

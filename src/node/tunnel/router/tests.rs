@@ -114,7 +114,8 @@ fn a_peer_sends_only_from_its_addresses_and_into_its_networks() {
     let mut testbed = Testbed::connected(3, &[]);
     // Host 1 ignores its own policy.
     let sends = |testbed: &mut Testbed, source, destination| {
-        let (now, host) = (testbed.now, testbed.host(1));
+        let now = testbed.now;
+        let host = testbed.host(1);
         let packet = ip_packet(source, destination, UDP, MARKER);
         host.router
             .send_packet(NodeId::of("0"), packet[..].into(), now, &mut host.output);

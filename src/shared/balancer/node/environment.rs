@@ -91,7 +91,8 @@ impl NodeEnvironment {
                 *known = known.or((port.id.protocol == Protocol::Tcp).then_some(backend.port));
             }
         }
-        let (before, health) = (self.current.load(), configuration.health_port);
+        let before = self.current.load();
+        let health = configuration.health_port;
         let host = |(key, port): ((String, bool), Option<u16>)| {
             let remote = || Some(&*configuration.nodes.get(&key.0)?.address);
             let (address, probe) = match &key {

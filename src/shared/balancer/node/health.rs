@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn one_peer_of_several_with_newer_routes_does_not_take_all_clients() {
-        let (start, mut own) = (instant(), node("a", 1, 7));
+        let start = instant();
+        let mut own = node("a", 1, 7);
         let later = start + 2 * MAX_LAG;
         own.note("b".to_owned(), node("b", 2, 8).routes, start);
         own.note("c".to_owned(), node("c", 1, 7).routes, start);

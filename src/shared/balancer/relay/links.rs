@@ -92,7 +92,8 @@ async fn follow(relay: &Arc<Relay>, peer: &Arc<Peer>) -> io::Result<()> {
                 Message::Heartbeat(Vec::new()).write(&mut stream.io).await?;
             }
             Message::ConnectBack(number) => {
-                let (relay, peer) = (Arc::clone(relay), Arc::clone(peer));
+                let relay = Arc::clone(relay);
+                let peer = Arc::clone(peer);
                 spawn_detached(tracing::Span::none(), async move {
                     let _ = server::connect_back(&relay, &peer, number).await;
                 });

@@ -188,8 +188,8 @@ impl Relay {
         let Some(link) = peer.link() else {
             return self.dial(&forwarder().unwrap_or(peer)).await;
         };
-        let (number, (sender, stream)) =
-            (self.next_callback.fetch_add(1, Relaxed), oneshot::channel());
+        let number = self.next_callback.fetch_add(1, Relaxed);
+        let (sender, stream) = oneshot::channel();
         {
             let mut callbacks = lock(&self.callbacks);
             callbacks.retain(|_, waiting| !waiting.is_closed());

@@ -64,7 +64,8 @@ pub(super) async fn connect_back(relay: &Relay, peer: &Peer, number: u64) -> io:
 }
 
 async fn join(relay: &Relay, stream: Stream, to: Destination) -> io::Result<()> {
-    let (key, socket) = (stream.key, Arc::clone(&stream.socket));
+    let key = stream.key;
+    let socket = Arc::clone(&stream.socket);
     // A manager's connections outlast a rotation of its key.
     let is_manager = relay.is_manager(key);
     let is_trusted = || relay.trusts(key) || (is_manager && !lock(&relay.manager_keys).is_empty());

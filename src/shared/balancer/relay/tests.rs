@@ -26,10 +26,12 @@ impl Site {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (public, hidden) = (end(1, port), end(2, port));
+        let public = end(1, port);
+        let hidden = end(2, port);
         // Both have one address, as if the public node were the other one's router.
         let nodes = [("public", &public), ("hidden", &hidden)].map(|(name, relay)| {
-            let (address, key) = ("127.0.0.1".to_owned(), Some(relay.key()));
+            let address = "127.0.0.1".to_owned();
+            let key = Some(relay.key());
             (name.to_owned(), Node { address, key })
         });
         let site = Self {
@@ -77,7 +79,8 @@ impl Site {
             .io;
         client.write_all(b"ping").await?;
         client.shutdown().await?;
-        let (mut task, mut text) = (self.task.accept().await?.0, String::new());
+        let mut task = self.task.accept().await?.0;
+        let mut text = String::new();
         task.read_to_string(&mut text).await?;
         task.write_all(b" pong").await?;
         drop(task);
@@ -105,7 +108,8 @@ async fn connects_directly_in_reverse_and_through_a_peer() {
 #[tokio::test]
 async fn refuses_unknown_keys_withdrawn_keys_and_unknown_tasks() {
     let site = Site::start().await;
-    let (unknown, task) = (end(4, site.public.port), site.task_on("public"));
+    let unknown = end(4, site.public.port);
+    let task = site.task_on("public");
     unknown.set_nodes(&site.nodes);
     assert!(site.exchange(&unknown, task.clone()).await.is_err());
     let other = Destination {

@@ -77,8 +77,10 @@ pub(crate) async fn copy_both(
     a: impl AsyncRead + AsyncWrite,
     b: impl AsyncRead + AsyncWrite,
 ) -> io::Result<()> {
-    let ((from_a, to_a), (from_b, to_b)) = (tokio::io::split(a), tokio::io::split(b));
-    let (up, down) = (pin!(copy(from_a, to_b)), pin!(copy(from_b, to_a)));
+    let (from_a, to_a) = tokio::io::split(a);
+    let (from_b, to_b) = tokio::io::split(b);
+    let up = pin!(copy(from_a, to_b));
+    let down = pin!(copy(from_b, to_a));
     match futures_util::future::select(up, down).await.factor_first() {
         (Ok(()), other) => other.await,
         // A server that rejects an upload responds, and then resets the connection.

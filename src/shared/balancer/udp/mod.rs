@@ -134,7 +134,8 @@ impl Forwarder {
     }
 
     async fn connect(&mut self, target: &Target) -> io::Result<Channel> {
-        let (protocol, number) = (Protocol::Udp, target.backend.port);
+        let protocol = Protocol::Udp;
+        let number = target.backend.port;
         let to = match &target.path {
             Path::Published => {
                 let mut to = self.resolve(target.host.address()).await?;

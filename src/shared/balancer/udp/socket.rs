@@ -44,7 +44,8 @@ impl PortSocket {
     /// Receives a datagram. Returns its length and its sender.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Peer)> {
         let receive = || {
-            let (mut data, mut control) = ([IoSliceMut::new(buffer)], Control([0; 128]));
+            let mut data = [IoSliceMut::new(buffer)];
+            let mut control = Control([0; 128]);
             let message = recvmsg::<SockaddrStorage>(
                 self.0.as_raw_fd(),
                 &mut data,
@@ -64,7 +65,8 @@ impl PortSocket {
     /// Sends a reply.
     pub(super) async fn send(&self, datagram: &[u8], to: Peer) -> io::Result<()> {
         let send_with = |control: &[ControlMessage<'_>]| {
-            let (data, client) = ([IoSlice::new(datagram)], SockaddrStorage::from(to.client));
+            let data = [IoSlice::new(datagram)];
+            let client = SockaddrStorage::from(to.client);
             let fd = self.0.as_raw_fd();
             sendmsg(fd, &data, control, MsgFlags::empty(), Some(&client))?;
             Ok(())

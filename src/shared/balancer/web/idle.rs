@@ -89,7 +89,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_time_counts_from_the_end_of_the_last_response() {
-        let (timer, began, minute) = (IdleTimer::new(), Instant::now(), Duration::from_mins(1));
+        let timer = IdleTimer::new();
+        let began = Instant::now();
+        let minute = Duration::from_mins(1);
         let body = timer.begin().until_end_of(());
         let download = async {
             sleep(minute * 5 / 2).await;

@@ -205,9 +205,11 @@ impl Client {
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
-        let (upstream, idle) = (Arc::clone(&self.upstream), IdleTimer::new());
+        let upstream = Arc::clone(&self.upstream);
+        let idle = IdleTimer::new();
         let service = service_fn(|request| {
-            let (client, busy) = (Arc::clone(&self), idle.begin());
+            let client = Arc::clone(&self);
+            let busy = idle.begin();
             async move {
                 let response = client.respond(request).await;
                 response.map(|response| response.map(|body| busy.until_end_of(body)))

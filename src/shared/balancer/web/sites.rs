@@ -48,7 +48,8 @@ impl Site {
 
 impl Sites {
     pub(crate) fn new(sites: impl Iterator<Item = Site>) -> Self {
-        let (mut all, mut routes) = (BTreeMap::new(), Routes::new());
+        let mut all = BTreeMap::new();
+        let mut routes = Routes::new();
         for site in sites.map(Arc::new) {
             let everything = site.spec.routes.is_empty().then(Route::default);
             for route in site.spec.routes.iter().chain(&everything) {

@@ -133,7 +133,8 @@ impl IdlePool {
     }
 
     fn take(&self, now: Instant, age: Duration, version: Version) -> Option<Pooled> {
-        let (thread, mut all) = (thread::current().id(), lock(&self.0));
+        let thread = thread::current().id();
+        let mut all = lock(&self.0);
         let fits = |one: &IdleConnection| {
             one.thread == thread
                 && one.connection.sender.is_ready_for(version)
@@ -181,9 +182,11 @@ pub(super) async fn send(
     capacity: &Arc<Semaphore>,
     mut request: Request<Body>,
 ) -> Result<(Response<Incoming>, Lease), Failure> {
-    let (active, version) = (backends.count(), request.version());
+    let active = backends.count();
+    let version = request.version();
     for tried in 0..MAX_ATTEMPTS {
-        let (now, copy) = (runtime::instant(), repeatable(&request));
+        let now = runtime::instant();
+        let copy = repeatable(&request);
         let age = if copy.is_some() {
             IDLE_TIMEOUT
         } else {

@@ -48,7 +48,8 @@ impl Disk {
 }
 
 fn percent(used: u64, free: u64) -> Option<u8> {
-    let (used, free) = (u128::from(used), u128::from(free));
+    let used = u128::from(used);
+    let free = u128::from(free);
     (used * 100).checked_div(used + free)?.try_into().ok()
 }
 

@@ -411,10 +411,8 @@ fn projects(api: &mut Api) {
 }
 
 fn files(api: &mut Api) {
-    let (data, name) = (
-        format!("{FILES}/{{name}}"),
-        "The name of a stored path of the kind `data`.",
-    );
+    let data = format!("{FILES}/{{name}}");
+    let name = "The name of a stored path of the kind `data`.";
     api.operation("get", FILES, "listFiles", "List stored bind mount sources")
         .json::<Vec<StoredPath>>(200, "The data, then the uploads.");
     api.operation(

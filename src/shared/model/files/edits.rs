@@ -32,7 +32,8 @@ impl Edits {
         let all = changed
             .chain(base.missing_in(edited))
             .filter(|entry| entry.content != Content::Directory);
-        let (mut edits, mut bytes) = (Self::default(), 0);
+        let mut edits = Self::default();
+        let mut bytes = 0;
         for entry in all {
             edits.count += 1;
             if edits.paths.len() < MAX_PATHS

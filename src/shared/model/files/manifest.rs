@@ -329,7 +329,8 @@ mod tests {
 
     #[test]
     fn modes_change_the_id_but_not_the_contents_and_times_change_neither() {
-        let (before, salt) = (tree(&["=1"]).unwrap(), Hasher::of("salt"));
+        let before = tree(&["=1"]).unwrap();
+        let salt = Hasher::of("salt");
         let same = |change: fn(&mut Entry)| {
             let mut after = before.clone();
             change(&mut after.0[0]);

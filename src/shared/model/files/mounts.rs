@@ -209,7 +209,8 @@ pub fn with_node_paths(
     files: &[FileMount],
     roots: &[String],
 ) -> Result<Vec<u8>, ApiError> {
-    let (mut binds, mut mounts) = (Vec::new(), volume_mounts(files, false));
+    let mut binds = Vec::new();
+    let mut mounts = volume_mounts(files, false);
     for (file, root) in files.iter().zip(roots) {
         if file.subpath().is_empty() {
             // If the source is gone, a start must fail instead of creating a directory.

@@ -41,7 +41,8 @@ pub fn parent(path: &str) -> String {
 
 /// Returns a clean path as seen from `directory`, such as `./data` or `../shared`.
 pub fn relative(path: &str, directory: &str) -> String {
-    let (mut directory, mut up) = (clean(directory), String::new());
+    let mut directory = clean(directory);
+    let mut up = String::new();
     loop {
         match below(path, &directory) {
             Some(rest) => return join(if up.is_empty() { "." } else { &up }, rest),

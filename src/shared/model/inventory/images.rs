@@ -139,7 +139,8 @@ struct Item {
 impl Images {
     /// Returns true if both have the same items in the same order.
     pub fn is_same(&self, other: &Self) -> bool {
-        let (these, those) = (self.images.iter(), other.images.iter());
+        let these = self.images.iter();
+        let those = other.images.iter();
         (self.listed, &self.switch_images) == (other.listed, &other.switch_images)
             && self.names == other.names
             && these
@@ -157,7 +158,8 @@ impl Images {
             .filter_map(|item| item.parent_id.clone())
             .collect();
         let mut switch_images = BTreeMap::new();
-        let (mut images, mut hidden) = (Vec::new(), Vec::new());
+        let mut images = Vec::new();
+        let mut hidden = Vec::new();
         for (raw, item) in raw.into_iter().zip(items) {
             let is_marked = |labels: &HashMap<_, _>| {
                 labels.contains_key(labels::PLACEHOLDER_IMAGE)
@@ -197,7 +199,8 @@ impl Images {
         }
         let listed = images.len();
         images.append(&mut hidden);
-        let (mut names, mut by_digest) = (BTreeMap::new(), BTreeSet::new());
+        let mut names = BTreeMap::new();
+        let mut by_digest = BTreeSet::new();
         for (at, image) in images.iter().enumerate() {
             by_digest.extend(image.bare_digests().map(|digest| (digest.to_owned(), at)));
             for name in image.tags.iter().chain(&image.digests).chain([&image.id]) {
@@ -250,7 +253,8 @@ impl Images {
     /// Returns the images after some were inspected again.
     pub fn with(&self, inspects: &[ImageInspect]) -> serde_json::Result<(Self, Found)> {
         let malformed = serde_json::Error::custom::<api_compat::json::view::Malformed>;
-        let (mut found, mut left) = (Found::default(), Vec::new());
+        let mut found = Found::default();
+        let mut left = Vec::new();
         // The names and IDs that the inspects have shown to belong to no other image.
         let mut taken = BTreeSet::new();
         for inspect in inspects {
@@ -376,7 +380,9 @@ mod tests {
     #[test]
     fn image_lookup_matches_the_engine() {
         let digest = |digit: &str| format!("sha256:{}", digit.repeat(64));
-        let (one, other, unknown) = (digest("a"), digest("b"), digest("c"));
+        let one = digest("a");
+        let other = digest("b");
+        let unknown = digest("c");
         let images = serde_json::json!([
             {"Id": "sha256:11", "RepoTags": ["reg:5000/it:1"], "RepoDigests": [format!("reg:5000/it@{one}")]},
             {"Id": "sha256:12", "RepoTags": ["it:latest"], "RepoDigests": [format!("reg:5000/it@{other}")]},

@@ -283,7 +283,8 @@ impl Inventory {
 
     /// Returns the containers that the container `name` of `node` links.
     pub fn linked_by(&self, node: &NodeId, name: &str) -> Vec<ContainerId> {
-        let (first, under) = (ContainerId::from_bytes([0; 32]), format!("{name}/"));
+        let first = ContainerId::from_bytes([0; 32]);
+        let under = format!("{name}/");
         let links = self.links.range((Box::from(&*under), first)..);
         let links = links.take_while(|(link, _)| link.starts_with(&under));
         let is_on_node = |id: &&ContainerId| {
@@ -550,7 +551,8 @@ mod tests {
 
     #[test]
     fn node_names_take_precedence_over_links() {
-        let (alpha, beta) = (node(1, "alpha"), node(2, "beta"));
+        let alpha = node(1, "alpha");
+        let beta = node(2, "beta");
         let mut inventory = Inventory::default();
         inventory.put(Arc::new(container(1, &alpha, &["db", "web/db", "beta/db"])));
         inventory.put(Arc::new(container(2, &alpha, &["web"])));

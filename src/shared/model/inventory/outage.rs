@@ -245,7 +245,8 @@ mod tests {
     /// the manager's own machine, `b` a node that is down since the manager started, `B` one that no manager has
     /// reached since, `h` one whose engine hangs.
     fn play(script: &str) -> (Outage, usize) {
-        let (mut outage, mut last_seen) = (Outage::default(), BTreeMap::new());
+        let mut outage = Outage::default();
+        let mut last_seen = BTreeMap::new();
         for step in script.split(' ') {
             let (nodes, second) = step.split_once('@').expect("nodes@second");
             let now = at(second.parse().expect("a second"));

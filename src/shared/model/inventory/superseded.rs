@@ -40,7 +40,8 @@ pub fn alias_of_prefix(prefix: &str) -> Option<String> {
 
 /// Replaces a container's ID with its alias in a list item, where the ID is the first field.
 pub(super) fn show_alias(item: &mut [u8], id: ContainerId) {
-    let (own, shown) = (id.to_string(), alias(id).to_string());
+    let own = id.to_string();
+    let shown = alias(id).to_string();
     if let Some(at) = memchr::memmem::find(item, own.as_bytes()) {
         item[at..at + own.len()].copy_from_slice(shown.as_bytes());
     }

@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn encrypted_files_are_bound_to_their_node() {
         let seal = Seal::new(&[7; KEY_BYTES]);
-        let (node, other) = (NodeId::from_bytes([1; 16]), NodeId::from_bytes([2; 16]));
+        let node = NodeId::from_bytes([1; 16]);
+        let other = NodeId::from_bytes([2; 16]);
         let files = files(2027);
         let sealed = files.seal(&seal, node, [1; NONCE_BYTES]);
         assert_eq!(TlsContent::open(&seal, node, &sealed), Some(files.clone()));
@@ -93,7 +94,9 @@ mod tests {
 
     #[test]
     fn stale_files_do_not_replace_renewed_ones() {
-        let (old, new, also_new) = (files(2026), files(2027), files(2027));
+        let old = files(2026);
+        let new = files(2027);
+        let also_new = files(2027);
         for (found, former, expected) in [
             (&old, None, true),
             (&new, Some(&old), true),

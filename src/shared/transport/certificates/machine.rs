@@ -47,7 +47,8 @@ fn neighbours(routes: &str) -> impl Iterator<Item = Ipv4Addr> {
     const INTERNAL: [&str; 4] = ["docker", "br-", "veth", "virbr"];
     routes.lines().skip(1).filter_map(|route| {
         let mut fields = route.split_whitespace();
-        let (interface, network) = (fields.next()?, fields.next()?);
+        let interface = fields.next()?;
+        let network = fields.next()?;
         let is_internal = INTERNAL.iter().any(|prefix| interface.starts_with(prefix));
         // The kernel prints the address as a native-endian integer.
         let network = u32::from_str_radix(network, 16).ok()?.to_ne_bytes();

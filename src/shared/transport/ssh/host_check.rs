@@ -155,7 +155,8 @@ mod tests {
         let Ok(Endpoint::Ssh { target, .. }) = format!("ssh://127.0.0.1:{port}").parse() else {
             panic!("no ssh endpoint");
         };
-        let (host, tcp) = (SshHost::new(target), TcpDial::new("127.0.0.1".into(), port));
+        let host = SshHost::new(target);
+        let tcp = TcpDial::new("127.0.0.1".into(), port);
         // A blocking task keeps the paused clock from advancing.
         let (_release, released) = std::sync::mpsc::sync_channel::<()>(0);
         let _hold = tokio::task::spawn_blocking(move || released.recv());

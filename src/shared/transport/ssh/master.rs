@@ -157,7 +157,8 @@ impl Master {
                 Arc::clone(login),
                 traffic,
             ));
-            let (master, forwarding) = (Arc::clone(self), Arc::clone(&new));
+            let master = Arc::clone(self);
+            let forwarding = Arc::clone(&new);
             let engine = engine.clone();
             spawn_detached(
                 tracing::debug_span!("ssh", host = self.target.host),

@@ -60,7 +60,8 @@ impl SshDial {
     fn connect(&self, may_forward: bool) -> DialFuture {
         // Start the login eagerly. It continues even if the future is dropped.
         let master = Master::to(&self.target, self.connections_per_login);
-        let (engine, opened) = (self.engine.clone(), clock::instant());
+        let engine = self.engine.clone();
+        let opened = clock::instant();
         let login_timeout = self.login_timeout;
         Box::pin(async move {
             let login = master.socket(login_timeout).await?;

@@ -145,7 +145,8 @@ mod tests {
     #[test]
     fn a_client_that_keeps_trying_gets_past_a_tripped_limit() {
         let start = clock::instant();
-        let (mut limit, mut rejections) = (Limit(vec![start; 20]), Rejections::default());
+        let mut limit = Limit(vec![start; 20]);
+        let mut rejections = Rejections::default();
         let mut attempts = (0..1000).map(|step| start + Duration::from_millis(200) * step);
         let admitted = attempts.find(|&now| {
             if rejections.pausing(now, Duration::ZERO).is_some() {
@@ -160,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_single_or_an_old_rejection_delays_nothing() {
-        let (start, mut rejections) = (clock::instant(), Rejections::default());
+        let start = clock::instant();
+        let mut rejections = Rejections::default();
         for (seconds, pauses) in [(0, false), (1, true), (5, true), (70, false)] {
             let now = start + Duration::from_secs(seconds);
             rejections.add(io::ErrorKind::Other.into(), now);
@@ -176,7 +178,8 @@ mod tests {
             host: "busy.invalid".to_owned(),
             port: None,
         });
-        let (first, _second) = (throttle.admit_login().await, throttle.admit_login().await);
+        let first = throttle.admit_login().await;
+        let _second = throttle.admit_login().await;
         let third = tokio::time::timeout(Duration::ZERO, throttle.admit_login());
         assert!(third.await.is_err());
         drop(first);

@@ -186,7 +186,8 @@ pub fn overlaps(running: &[Running]) -> Vec<String> {
     for runs in slots.values_mut() {
         runs.sort_by_key(|one| one.started);
         for (older, newer) in runs.iter().zip(runs.iter().skip(1)) {
-            let (name, other) = (&newer.name, &older.name);
+            let name = &newer.name;
+            let other = &older.name;
             let was_seen = newer.started - older.started > nanos(OBSERVATION_DELAY);
             match (newer.stop_requested, older.stop_requested) {
                 (None, None) => violations.push(format!(
@@ -485,7 +486,8 @@ impl ServiceCheck<'_> {
                     .capacities
                     .iter()
                     .find(|capacity| self.fits(task, capacity))?;
-                let (node, reason) = (&capacity.node, &task.error);
+                let node = &capacity.node;
+                let reason = &task.error;
                 Some(format!("it waits though {node} has capacity: {reason}"))
             }
             state => Some(format!("it stays {state}")),
@@ -583,7 +585,9 @@ impl ServiceCheck<'_> {
             .iter()
             .filter(|(_, tasks)| count(tasks) > limit(tasks));
         over.map(|(slot, tasks)| {
-            let (name, count, limit) = (self.name(), count(tasks), limit(tasks));
+            let name = self.name();
+            let count = count(tasks);
+            let limit = limit(tasks);
             format!("{name}.{slot} keeps {count} ended tasks instead of {limit}")
         })
         .collect()
@@ -605,6 +609,8 @@ impl ServiceCheck<'_> {
 
 fn describe(task: &Task) -> String {
     let old = if task.is_current { "" } else { "old " };
-    let (id, state, desired) = (&task.id, task.state, task.desired);
+    let id = &task.id;
+    let state = task.state;
+    let desired = task.desired;
     format!("{old}{id} {state}, to be {desired}")
 }

@@ -47,7 +47,8 @@ impl Workload for Alerts {
 }
 
 fn check_messages(world: &World) -> Result<(), String> {
-    let (received, cluster) = (world.webhook_messages(), world.seen());
+    let received = world.webhook_messages();
+    let cluster = world.seen();
     for ((name, object), messages) in world.past_alerts() {
         let is_active = cluster
             .alerts()

@@ -69,7 +69,8 @@ impl Deploys {
 
     /// Rolls the project back, and waits until that has ended. Returns `None` if the dry run has failed.
     async fn roll_back(&self, request: RollbackRequest) -> Result<Option<Outcome>, String> {
-        let (client, world) = (&self.client, &self.client.world);
+        let client = &self.client;
+        let world = &self.client.world;
         let Some((request, version)) =
             rollouts::plan_rollback(client, COMPOSE_PROJECT, request).await
         else {
@@ -109,7 +110,8 @@ impl Deploys {
     }
 
     fn check_whole(&self) -> Result<(), String> {
-        let (found, acceptable) = (replicas(&self.client.world), self.acceptable.borrow());
+        let found = replicas(&self.client.world);
+        let acceptable = self.acceptable.borrow();
         let versions: BTreeSet<_> = found.iter().map(|replica| replica.version).collect();
         let names = [1, 2].map(|number| format!("{COMPOSE_PROJECT}-site-{number}"));
         let is_whole = found.iter().map(|replica| &replica.name).eq(&names)

@@ -26,7 +26,8 @@ pub(super) struct ImageCollection(pub(super) Client);
 impl ImageCollection {
     /// Builds an image on the first host, and makes the cluster copy it to all others.
     async fn distribute(&self, number: u64, tag: &str) -> Result<(), String> {
-        let (client, hosts) = (&self.0, &self.0.world.hosts);
+        let client = &self.0;
+        let hosts = &self.0.world.hosts;
         let source = format!("source-{tag}");
         let id = hosts[0].engine.build(number, &source);
         sleep(OBSERVATION_DELAY).await;

@@ -68,7 +68,8 @@ pub(super) async fn plan_rollback(
         .pop_first()?;
     let note = format!("{project}: rollback to revision {number}, release {release}");
     client.world.steps.note(note);
-    (request.dry_run, request.revision) = (false, Some(number));
+    request.dry_run = false;
+    request.revision = Some(number);
     Some((request, release))
 }
 

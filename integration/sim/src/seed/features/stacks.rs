@@ -118,7 +118,8 @@ impl Stacks {
     }
 
     fn check_whole(&self) -> Result<(), String> {
-        let (world, acceptable) = (&self.client.world, self.acceptable.borrow());
+        let world = &self.client.world;
+        let acceptable = self.acceptable.borrow();
         let seen = world.seen();
         let services = seen.services_by_name_prefix(format!("{STACK}_"));
         let found = BTreeMap::from_iter(services.map(|service| {
@@ -264,7 +265,9 @@ impl Release {
                 options.set_pre_deploy(program, "2");
             } else if name == "worker" && has(Defect::CrashingWorker) {
                 // Without a health check, a task whose exit event is lost seems to run.
-                (options.fails, options.seconds, options.healthy) = (true, 0.5, Some(false));
+                options.fails = true;
+                options.seconds = 0.5;
+                options.healthy = Some(false);
             }
             options
         };

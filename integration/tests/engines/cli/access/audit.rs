@@ -141,7 +141,8 @@ fn at_rest(lab: &Lab) -> Result<()> {
     contains(&environment, "PASSWORD=hunter2")?;
     contains(&environment, "TOKEN=hunter2")?;
     let dir = tempfile::tempdir()?;
-    let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
+    let backup = dir.path().join("backup");
+    let data = dir.path().join("data");
     cluster
         .flotilla(&format!("backup {}", backup.display()))?
         .ok()?;

@@ -96,7 +96,8 @@ fn refusals(lab: &Lab) -> Result<()> {
         json!({"Name": "s", "Labels": labels, "TaskTemplate": {"ContainerSpec": container}})
             .to_string()
     };
-    let (none, image) = (json!({}), json!({"Image": "busybox"}));
+    let none = json!({});
+    let image = json!({"Image": "busybox"});
     let templated = json!({"Image": "busybox", "Mounts": [{"Type": "bind", "Source": "/{{.Service.Name}}", "Target": "/a"}]});
     for (request, body, words) in [
         (
@@ -237,11 +238,13 @@ fn refusals(lab: &Lab) -> Result<()> {
 fn any_body(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 1)?;
     let shop = User::deployer(&cluster, "shop", "")?;
-    let (refused, allowed): (Vec<_>, Vec<_>) =
-        (REFUSED.lines().collect(), ALLOWED.lines().collect());
-    let (bodies, mut accepted) = (usize::try_from(number("BODIES", 150)?)?, 0);
+    let refused: Vec<_> = REFUSED.lines().collect();
+    let allowed: Vec<_> = ALLOWED.lines().collect();
+    let bodies = usize::try_from(number("BODIES", 150)?)?;
+    let mut accepted = 0;
     for random in noise(bodies * 9).chunks(9) {
-        let (mut top, mut host) = (String::new(), Vec::new());
+        let mut top = String::new();
+        let mut host = Vec::new();
         for choice in random.chunks(3) {
             let pool = if choice[0] % 4 == 0 {
                 &refused

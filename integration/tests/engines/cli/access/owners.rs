@@ -49,10 +49,8 @@ fn flotilla_fails(cluster: &Cluster, line: &str, error: &str) -> Result<()> {
 
 fn ports(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 2)?;
-    let (shop, blog) = (
-        User::deployer(&cluster, "shop", SMALL)?,
-        User::deployer(&cluster, "blog", SMALL)?,
-    );
+    let shop = User::deployer(&cluster, "shop", SMALL)?;
+    let blog = User::deployer(&cluster, "blog", SMALL)?;
     blog.ok(&format!(
         "docker service create --name web -p 8081:80 {}",
         server("blog")
@@ -177,10 +175,8 @@ volumes: {data: {}}
 
 fn projects(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 2)?;
-    let (shop, blog) = (
-        User::deployer(&cluster, "shop", SMALL)?,
-        User::deployer(&cluster, "blog", SMALL)?,
-    );
+    let shop = User::deployer(&cluster, "shop", SMALL)?;
+    let blog = User::deployer(&cluster, "blog", SMALL)?;
     let admin = User::of(&cluster, "admin")?;
     for user in [&shop, &blog, &admin] {
         user.write("compose.yaml", PROJECT)?;
@@ -365,7 +361,8 @@ fn rollbacks(lab: &Lab) -> Result<()> {
         "shop",
         "--allow route:example.org --allow image:corp",
     )?;
-    let (create, route) = ("service create -d --replicas 0", "com.flotilla.route");
+    let create = "service create -d --replicas 0";
+    let route = "com.flotilla.route";
     shop.ok(&format!(
         "docker {create} --name web -p 8081:80 -l {route}=a.example.org busybox
          docker service update -d --label-add {route}=b.example.org web"
@@ -467,10 +464,8 @@ fn names(lab: &Lab) -> Result<()> {
 
 fn restore(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 1)?;
-    let (shop, blog) = (
-        User::deployer(&cluster, "shop", SMALL)?,
-        User::deployer(&cluster, "blog", SMALL)?,
-    );
+    let shop = User::deployer(&cluster, "shop", SMALL)?;
+    let blog = User::deployer(&cluster, "blog", SMALL)?;
     let admin = User::of(&cluster, "admin")?;
     admin.write("password", "secret")?;
     shop.ok("docker run --rm -v data:/v busybox sh -c 'echo orders >/v/file'")?;

@@ -25,10 +25,8 @@ const DEPLOY: &str = "flotilla stack deploy -c compose.yaml --resolve-image neve
 fn current_rules(lab: &Lab) -> Result<()> {
     const FORMER: &str = "node.hostname!=retired";
     let cluster = cluster(lab, 1)?;
-    let (shop, blog) = (
-        User::deployer(&cluster, "shop", &format!("{SMALL} --constraint {FORMER}"))?,
-        User::deployer(&cluster, "blog", SMALL)?,
-    );
+    let shop = User::deployer(&cluster, "shop", &format!("{SMALL} --constraint {FORMER}"))?;
+    let blog = User::deployer(&cluster, "blog", SMALL)?;
     let file = format!(
         "services:
   seed: {{image: busybox, command: 'true', volumes: [/data]}}
@@ -57,10 +55,8 @@ fn current_rules(lab: &Lab) -> Result<()> {
 
 fn secret_names(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 1)?;
-    let (shop, blog) = (
-        User::deployer(&cluster, "shop", SMALL)?,
-        User::deployer(&cluster, "blog", SMALL)?,
-    );
+    let shop = User::deployer(&cluster, "shop", SMALL)?;
+    let blog = User::deployer(&cluster, "blog", SMALL)?;
     shop.write("key", "shop")?;
     shop.write(
         "compose.yaml",
@@ -99,10 +95,8 @@ fn uploads(lab: &Lab) -> Result<()> {
 fn migration_output(lab: &Lab) -> Result<()> {
     const INSPECT: &str = "docker service inspect -f {{.UpdateStatus.Message}} web";
     let cluster = cluster(lab, 1)?;
-    let (admin, discovery) = (
-        User::of(&cluster, "admin")?,
-        User::of(&cluster, "traefik --role discovery")?,
-    );
+    let admin = User::of(&cluster, "admin")?;
+    let discovery = User::of(&cluster, "traefik --role discovery")?;
     admin.ok(
         "docker service create -q --name web --update-monitor 1s --stop-signal SIGKILL busybox sleep 600
          docker service update -d --env-add PASSWORD=hunter2 --label-add 'com.flotilla.pre-deploy=echo $PASSWORD; false' web",

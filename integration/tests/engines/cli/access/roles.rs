@@ -129,10 +129,8 @@ fn traefik(lab: &Lab) -> Result<()> {
         &format!("--entrypoints.web.address={address}"),
         "--global.checknewversion=false",
     ]);
-    let (manager, tls) = (
-        &user.address,
-        user.dir.path().join("tls").display().to_string(),
-    );
+    let manager = &user.address;
+    let tls = user.dir.path().join("tls").display().to_string();
     let options = format!(
         "endpoint=tcp://{manager} tls.ca={tls}/ca.pem tls.cert={tls}/cert.pem tls.key={tls}/key.pem exposedbydefault=false"
     );
@@ -210,7 +208,8 @@ fn prometheus(lab: &Lab) -> Result<()> {
     let user = User::of(&cluster, "prometheus --role discovery")?;
     cluster.ok("run -d --name plain --stop-timeout 0 --expose 9100 busybox sleep 600")?;
     cluster.ok("service create -q --name task --stop-grace-period 0s --update-monitor 1s -p mode=host,published=18083,target=80 busybox sleep 600")?;
-    let (manager, dir) = (&user.address, user.dir.path().display());
+    let manager = &user.address;
+    let dir = user.dir.path().display();
     let tls = "tls_config: {ca_file: tls/ca.pem, cert_file: tls/cert.pem, key_file: tls/key.pem}";
     let host = format!("host: 'https://{manager}', refresh_interval: 1s, {tls}");
     // The targets that are discovered are only listed, not scraped.

@@ -91,7 +91,8 @@ fn agents(lab: &Lab, host: usize) -> Result<String> {
 
 fn deployer(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 2)?;
-    let (shop, blog) = (team(&cluster, "shop")?, team(&cluster, "blog")?);
+    let shop = team(&cluster, "shop")?;
+    let blog = team(&cluster, "blog")?;
     let here = on(lab, 1);
     cluster.ok(&format!(
         "run -d --name admins --stop-timeout 0 {here} busybox sleep 600"
@@ -336,7 +337,8 @@ fn restarts(lab: &Lab) -> Result<()> {
         "run -d --name admins --stop-timeout 0 {} busybox sleep 600",
         on(lab, 1)
     ))?;
-    let (first, second) = (lab.host(0).name(), lab.host(1).name());
+    let first = lab.host(0).name();
+    let second = lab.host(1).name();
     cluster.ok(&format!("node update --availability pause {second}"))?;
     // Paths of a host would keep the containers there.
     cli_image(lab, &cluster, "shop/cli", r#"CMD ["sleep", "600"]"#)?;
@@ -370,7 +372,8 @@ fn restarts(lab: &Lab) -> Result<()> {
     both_work(&cluster)?;
 
     // Another version of the agent takes over the socket's file.
-    let (agent, program) = (agents(lab, 0)?, shop.dir.path().join("agents"));
+    let agent = agents(lab, 0)?;
+    let program = shop.dir.path().join("agents");
     lab.host(0).docker(&[
         "cp",
         &format!("{agent}:/flotilla-switch"),

@@ -209,7 +209,8 @@ fn compose(lab: &Lab) -> Result<()> {
         );
         anyhow::Ok((connect, compose))
     };
-    let ((_shop, of_shop), (_blog, of_blog)) = (connect(&shop)?, connect(&blog)?);
+    let (_shop, of_shop) = connect(&shop)?;
+    let (_blog, of_blog) = connect(&blog)?;
     shop.write("motto", "shop")?;
     blog.write("motto", "blog")?;
     shop.fails("docker compose -p app up -d", "`flotilla connect`")?;
@@ -316,17 +317,14 @@ fn quota(lab: &Lab) -> Result<()> {
 }
 
 fn images(lab: &Lab) -> Result<()> {
-    let (cluster, registry) = (cluster(lab, 2)?, Registry::private(lab)?);
+    let cluster = cluster(lab, 2)?;
+    let registry = Registry::private(lab)?;
     let address = registry.address();
     let grant = format!("--allow registry:{address}");
-    let (shop, blog) = (
-        User::deployer(&cluster, "shop", &grant)?,
-        User::deployer(&cluster, "blog", &grant)?,
-    );
-    let (image, login) = (
-        format!("{address}/app:1"),
-        format!("login -u {USER} -p {PASSWORD} {address}"),
-    );
+    let shop = User::deployer(&cluster, "shop", &grant)?;
+    let blog = User::deployer(&cluster, "blog", &grant)?;
+    let image = format!("{address}/app:1");
+    let login = format!("login -u {USER} -p {PASSWORD} {address}");
     let publish = |version: &str| {
         let own = User::of(&cluster, "publisher")?;
         let engine = format!(

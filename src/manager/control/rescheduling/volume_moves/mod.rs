@@ -181,7 +181,8 @@ impl Rescheduler {
         departure: &VolumeDeparture,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let (from, to) = (self.host_of(input.from)?, self.host_of(input.to)?);
+        let from = self.host_of(input.from)?;
+        let to = self.host_of(input.to)?;
         for volume in &departure.volumes {
             let lacks = self.core.cluster().volume(volume).is_none();
             if let Some(spec) = from.volumes().spec(volume).filter(|_| lacks) {
@@ -575,7 +576,8 @@ impl Rescheduler {
                 let is_new = matches!(outcome, StartOutcome::Started);
                 change.finish(is_new.then_some("start")).await;
                 if let StartOutcome::Refused(error) = outcome {
-                    let (reason, node) = (error.message, &host.info.name);
+                    let reason = error.message;
+                    let node = &host.info.name;
                     tracing::warn!(%container, %node, reason, "failed to restart a container after an aborted volume move");
                     refused.push(container);
                 }

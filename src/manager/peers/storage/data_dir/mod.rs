@@ -120,7 +120,8 @@ impl DataDir {
         log: impl FnOnce(Identity) -> Result<DurableDisk, OpenError>,
     ) -> Result<(), Error> {
         let path = &self.path;
-        let (id_file, id_text) = (path.join("cluster-id"), format!("{cluster}\n"));
+        let id_file = path.join("cluster-id");
+        let id_text = format!("{cluster}\n");
         if id_file.exists() {
             write_or_compare(path, &id_file, id_text.as_bytes())?;
         }
@@ -352,7 +353,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
         let (cluster, _) = open_and_end(path).await;
-        let (id, log) = (path.join("cluster-id"), DurableDisk::path(path));
+        let id = path.join("cluster-id");
+        let log = DurableDisk::path(path);
         std::fs::remove_file(&id).expect("removes");
         let actual = refusal(path);
         assert!(
@@ -392,10 +394,8 @@ mod tests {
     async fn join_accepts_an_empty_or_partially_initialised_directory() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
-        let (cluster, key) = (
-            ClusterId::from_bytes([7; 16]),
-            Keyring::from([8; KEY_BYTES]),
-        );
+        let cluster = ClusterId::from_bytes([7; 16]);
+        let key = Keyring::from([8; KEY_BYTES]);
         let join = |key| DataDir::lock(path)?.join(cluster, key);
         join(&key).expect("joins");
         let (_, member) = open_and_end(path).await;

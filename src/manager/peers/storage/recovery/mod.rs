@@ -102,7 +102,8 @@ fn open(file: &Path) -> Result<Reader<File>, backup::Error> {
 }
 
 fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error> {
-    let (mut key, mut state) = (None, Vec::new());
+    let mut key = None;
+    let mut state = Vec::new();
     while let Some(part) = backup.next_part()? {
         match part {
             Part::Key(found) => key = Some(found),

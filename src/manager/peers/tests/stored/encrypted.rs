@@ -86,7 +86,8 @@ async fn assert_uploads(data: &Data, cluster: &Cluster) {
 }
 
 fn assert_protection(data: &Data, cluster: &Cluster) {
-    let (alpha, beta) = (node(cluster, "alpha").id, node(cluster, "beta").id);
+    let alpha = node(cluster, "alpha").id;
+    let beta = node(cluster, "beta").id;
     let volume = cluster.volume("data").expect("a volume");
     let state = &volume.protection;
     assert_eq!(volume.primary(), Some(alpha));

@@ -153,7 +153,8 @@ async fn replaying_the_commands_gives_the_state_that_the_release_computed() {
 /// Format 1 kept the tombstone of a released reservation for an hour, and today's rules keep it for a month.
 #[test]
 fn a_container_is_adopted_once_its_tombstone_of_format_1_has_expired() {
-    let (id, container) = ("01".repeat(16), "02".repeat(32));
+    let id = "01".repeat(16);
+    let container = "02".repeat(32);
     let promise = json!({
         "request": id, "name": "late", "node": id, "claim": Resources::ZERO,
         "ports": [], "networks": [], "volumes": [], "acting": id, "recipe": null,
@@ -202,9 +203,11 @@ async fn the_backup_of_an_earlier_migration_is_not_overwritten() {
 
 #[test]
 fn a_directory_that_is_refused_is_not_migrated() {
-    let (fixture, newer) = (unpack(RELEASE), unpack("dae70c0"));
+    let fixture = unpack(RELEASE);
+    let newer = unpack("dae70c0");
     let path = fixture.path().join("entries");
-    let (log, id_file) = (path.join("log.redb"), path.join("cluster-id"));
+    let log = path.join("log.redb");
+    let id_file = path.join("cluster-id");
     let id = fs::read_to_string(&id_file).expect("reads");
     let refuses = |error: &dyn Fn() -> String, expected: &str| {
         let before = fs::read(&log).expect("reads");

@@ -123,7 +123,8 @@ pub fn team_of_inspected<'a>(
     operation: Operation,
     response: Json<'_>,
 ) -> Option<&'a TeamName> {
-    let (cluster, text) = (view.cluster, |field| response.get(field)?.str());
+    let cluster = view.cluster;
+    let text = |field| response.get(field)?.str();
     let object = match operation {
         Operation::ContainerInspect => {
             return team_of(cluster, &*resolve(view, &text("Id")?).ok()??);

@@ -16,7 +16,8 @@ use crate::view::testing::{World, image_of_tasks, node};
 #[test]
 fn scaling_up_preserves_failover_headroom() {
     let seeds = std::env::var("SEEDS").map_or(100, |text| text.parse().expect("a number"));
-    let (mut refused, mut waiting) = (0, 0);
+    let mut refused = 0;
+    let mut waiting = 0;
     for seed in 0..seeds {
         let mut pool = Pool::new(seed);
         (0..3).for_each(|_| pool.grow());
@@ -132,7 +133,8 @@ impl Pool {
             is_port_avoided: &|_, _| false,
         };
         let placed = self.world.view(|view| {
-            let (image, by) = (image_of_tasks(), (request, &Caller::local()));
+            let image = image_of_tasks();
+            let by = (request, &Caller::local());
             self.scheduler.refresh(view, BTreeSet::new());
             self.scheduler
                 .place_task(view, waiting, Some(&image), by, &random)

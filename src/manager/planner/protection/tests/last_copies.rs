@@ -6,7 +6,9 @@ use serde_json::json;
 use super::*;
 
 fn remove(name: &str) -> Command {
-    let (name, on, due) = (name.to_owned(), None, Vec::new());
+    let name = name.to_owned();
+    let on = None;
+    let due = Vec::new();
     Command::RemoveVolume { name, on, due }
 }
 
@@ -14,7 +16,8 @@ fn remove(name: &str) -> Command {
 fn a_node_leaves_with_its_copy_only_if_the_original_is_intact() {
     type Event = fn(&mut World);
     let lose: Event = |world| {
-        let (name, node) = ("data".to_owned(), node(1));
+        let name = "data".to_owned();
+        let node = node(1);
         world.apply(Command::LoseVolume { name, node });
     };
     let rows: [(Event, Option<bool>, (bool, bool)); 5] = [
@@ -60,7 +63,8 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     let listed = &mut statuses.get_mut(&node(2)).unwrap().copies;
     let old = listed["data"].clone();
     hold_recovered(&mut world.cluster);
-    let (name, found) = ("data".to_owned(), Whereabouts::on(node(1)));
+    let name = "data".to_owned();
+    let found = Whereabouts::on(node(1));
     world.apply(Command::LocateVolume { name, found });
     let step = ProtectionStep::SetStandby {
         previous: Some(old.pairing),
@@ -93,7 +97,8 @@ fn restored_managers_hold_a_volume_that_they_know_only_from_its_copy() {
     assert_eq!(outcome(&world), (work, vec!["data", "removed"]));
     world.apply(Command::HoldUnknownVolume { name });
     assert_eq!(outcome(&world), (vec![], vec!["data", "removed"]));
-    let (mut both, mut newer) = (statuses.clone(), statuses[&node(2)].clone());
+    let mut both = statuses.clone();
+    let mut newer = statuses[&node(2)].clone();
     newer
         .copies
         .values_mut()
@@ -126,7 +131,9 @@ fn a_forgotten_copy_stays_until_its_original_is_recognised() {
             },
         );
         let mut world = World::swarm(&[Resources::ZERO; 3]);
-        let (spec, on, is_created) = (VolumeSpec::plain("data"), Some(node(1)), true);
+        let spec = VolumeSpec::plain("data");
+        let on = Some(node(1));
+        let is_created = true;
         world.apply(Command::AddVolume {
             spec,
             on,

@@ -36,13 +36,16 @@ fn world(failover: &str) -> World {
         ),
         ..VolumeSpec::plain("data")
     };
-    let (on, is_created) = (Some(node(1)), true);
+    let on = Some(node(1));
+    let is_created = true;
     world.apply(Command::AddVolume {
         spec,
         on,
         is_created,
     });
-    let (name, previous, node) = ("data".to_owned(), None, Some(node(2)));
+    let name = "data".to_owned();
+    let previous = None;
+    let node = Some(node(2));
     let step = ProtectionStep::SetStandby { previous, node };
     world.apply(Command::ProtectVolume { name, step });
     world
@@ -285,7 +288,8 @@ fn no_snapshot_expires_until_a_needed_trial_has_passed() {
         backups::with_warnings(&findings, &snapshot).problems,
         snapshot.warnings
     );
-    let (name, step) = ("data".to_owned(), ProtectionStep::Found(findings));
+    let name = "data".to_owned();
+    let step = ProtectionStep::Found(findings);
     world.apply(Command::ProtectVolume { name, step });
     assert!(!expires(&world));
 }
@@ -303,7 +307,8 @@ fn only_volumes_with_the_same_schedule_share_a_backup() {
             labels: Some([("com.flotilla.backup".to_owned(), schedule.to_owned())].into()),
             ..VolumeSpec::plain(name)
         };
-        let (on, is_created) = (Some(node(1)), true);
+        let on = Some(node(1));
+        let is_created = true;
         world.apply(Command::AddVolume {
             spec,
             on,
@@ -361,7 +366,8 @@ fn a_bucket_is_reached_in_its_region() {
             "s3.example.org:9000 home",
         ),
     ] {
-        let (text, keys) = (format!("s3:{host}/bucket"), Some(("id", "key")));
+        let text = format!("s3:{host}/bucket");
+        let keys = Some(("id", "key"));
         let parsed = world("wait").view(|view| backups::parse_location(view, &text, keys, given));
         let Ok(Location::S3(bucket)) = parsed else {
             panic!("{parsed:?}");
@@ -590,10 +596,8 @@ fn a_restore_overwrites_only_on_request() {
 
 #[test]
 fn an_interval_begins_with_the_last_backup() {
-    let (at, hour) = (
-        |second| Timestamp::from_second(second).unwrap(),
-        Duration::from_hours(1),
-    );
+    let at = |second| Timestamp::from_second(second).unwrap();
+    let hour = Duration::from_hours(1);
     let found =
         [None, Some(at(0)), Some(at(1))].map(|last| backups::has_passed(at(3600), last, hour));
     assert_eq!(found, [true, true, false]);

@@ -13,7 +13,8 @@ use crate::requests::volumes::lookup;
 fn outcome(nodes: [&str; 3]) -> String {
     let mut world = world("auto");
     let pairing = volume(&world).protection.standby.unwrap().pairing;
-    let (name, identity) = ("data".to_owned(), "own".to_owned());
+    let name = "data".to_owned();
+    let identity = "own".to_owned();
     let step = ProtectionStep::Identify { pairing, identity };
     world.apply(Command::ProtectVolume { name, step });
     hold_recovered(&mut world.cluster);
@@ -29,7 +30,8 @@ fn outcome(nodes: [&str; 3]) -> String {
         world.lists_volumes(number, &json!(Vec::from_iter(list)));
         if matches!(words, "down" | "off") {
             world.loses(number);
-            let (node, reason) = (node(number), String::new());
+            let node = node(number);
+            let reason = String::new();
             world.apply(Command::MarkNodeDown { node, reason });
             let is_off = words == "off";
             world.apply(Command::ConfirmLost { node, is_off });
@@ -143,7 +145,8 @@ fn the_newest_data_wins_and_doubt_waits() {
 
 #[test]
 fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
-    let (own, doubt) = (Some(Some("own")), Some("`docker volume rm host1/data`"));
+    let own = Some(Some("own"));
+    let doubt = Some("`docker volume rm host1/data`");
     for (holder, is_restoring, reported, expected) in [
         (1, false, own, None),
         (1, false, Some(Some("other")), doubt),
@@ -152,11 +155,10 @@ fn a_lost_volume_continues_by_itself_only_with_the_data_of_its_node() {
         (1, true, own, doubt),
         (2, false, own, Some("`docker volume create host2/data`")),
     ] {
-        let (mut world, name) = (world("wait"), || "data".to_owned());
-        let (pairing, identity) = (
-            volume(&world).protection.standby.unwrap().pairing,
-            "own".to_owned(),
-        );
+        let mut world = world("wait");
+        let name = || "data".to_owned();
+        let pairing = volume(&world).protection.standby.unwrap().pairing;
+        let identity = "own".to_owned();
         let step = ProtectionStep::Identify { pairing, identity };
         world.apply(Command::ProtectVolume { name: name(), step });
         let inspected = BTreeMap::from_iter(reported.map(|it| (name(), it.map(str::to_owned))));

@@ -15,7 +15,8 @@ use super::{Plan, ServiceContext};
 const RESERVED_ADDRESSES: u32 = 2;
 
 pub(super) fn assign(context: &ServiceContext<'_>, next: &mut Plan) {
-    let (cluster, service) = (context.view.cluster, context.service);
+    let cluster = context.view.cluster;
+    let service = context.service;
     let joined: Vec<_> = context.view.networks_with_address(&context.spec).collect();
     let joined_ids: BTreeSet<_> = joined.iter().map(|network| network.id).collect();
     let has = &service.addresses;

@@ -89,7 +89,8 @@ impl Backlogs {
 
     /// Takes out a service's backlog, if it is valid and leaves slots out. The end of an update needs all of them.
     pub(super) fn take(&mut self, id: ServiceId, service: Option<&Service>) -> Option<Backlog> {
-        let (backlog, service) = (self.0.remove(&id)?, service?);
+        let backlog = self.0.remove(&id)?;
+        let service = service?;
         let is_valid = backlog.version == service.version
             && backlog.text == service.spec.text
             && is_updating(service);

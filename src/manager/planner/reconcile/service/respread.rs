@@ -201,7 +201,8 @@ fn distribution<'a>(context: &'a ServiceContext<'a>) -> (Distribution<'a>, BTree
 
 /// Returns true if the node fits one more task. It has `count` of them, of which `pending` hold no reservation yet.
 fn has_capacity(context: &ServiceContext<'_>, node: NodeId, count: u64, pending: u64) -> bool {
-    let (spec, tasks) = (&context.spec.task, pending + 1);
+    let spec = &context.spec.task;
+    let tasks = pending + 1;
     let claim = Resources::new(
         spec.resources.reserved_cpu_nanos.saturating_mul(tasks),
         spec.resources.reserved_memory_bytes.saturating_mul(tasks),

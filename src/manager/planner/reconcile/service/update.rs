@@ -44,7 +44,8 @@ fn is_created_by(context: &ServiceContext<'_>, update: &Update, task: &Task) -> 
 
 /// Applies the failure action if too many new tasks have failed.
 pub(super) fn verdict(context: &ServiceContext<'_>) -> Option<Command> {
-    let (service, config) = (context.service, context.update_config());
+    let service = context.service;
+    let config = context.update_config();
     let update = service
         .update
         .as_ref()
@@ -90,7 +91,8 @@ pub(super) fn verdict(context: &ServiceContext<'_>) -> Option<Command> {
 
 /// Returns true if there is a previous spec, and no other service has its ports by now.
 fn can_roll_back(context: &ServiceContext<'_>) -> bool {
-    let (cluster, service) = (context.view.cluster, context.service);
+    let cluster = context.view.cluster;
+    let service = context.service;
     let previous = service.previous.as_ref();
     previous.is_some_and(|previous| {
         cluster

@@ -50,7 +50,9 @@ pub fn check_update(
 }
 
 fn no_capacity(container: &str, node: &NodeName, claim: u64, short: &Shortfall) -> Error {
-    let (kind, total, growth) = (short.kind, short.kind.need(claim), growth(claim, short));
+    let kind = short.kind;
+    let total = short.kind.need(claim);
+    let growth = growth(claim, short);
     Error::Rejected(ApiError::conflict(format!(
         "node {node} lacks {kind} for container {container} to claim {total} ({growth})"
     )))

@@ -54,7 +54,8 @@ impl Pruned {
 /// containerd's image store it may also be one that only mounts the image.
 pub fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
     let mounting = || view.inventory.mounting_images(&node.info.id);
-    let (ids, of_services) = (view.image_ids(), of_services(view, node));
+    let ids = view.image_ids();
+    let of_services = of_services(view, node);
     let mut images = node.images.all().iter();
     (node.facts.images_in_containerd && !mounting().is_empty())
         || images.any(|image| {

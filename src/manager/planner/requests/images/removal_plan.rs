@@ -459,7 +459,8 @@ mod tests {
     #[track_caller]
     fn check_loss(copies: &str, recorded_ids: &[&str], is_refused: bool) {
         let read = |word: &str| {
-            let (image, lost) = (word.trim_end_matches('!'), word.ends_with('!'));
+            let image = word.trim_end_matches('!');
+            let lost = word.ends_with('!');
             let (id, digest) = image.split_once('@').unwrap_or((image, ""));
             let digests: Vec<_> = digest.split_terminator(',').map(str::to_owned).collect();
             (id.to_owned(), digests, lost)

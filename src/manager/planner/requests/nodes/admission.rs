@@ -48,7 +48,8 @@ pub fn rejection_reason(
     }
     let mut joined = joined.iter();
     let twin = joined.find(|node| node.facts.engine_id == facts.engine_id)?;
-    let (name, endpoint) = (&twin.info.name, twin.info.endpoint.shown());
+    let name = &twin.info.name;
+    let endpoint = twin.info.endpoint.shown();
     let new = &member.endpoint;
     Some(format!(
         "its engine id is that of node {name} ({endpoint}). If that engine has a new address, run `flotilla node update {name} \

@@ -216,10 +216,8 @@ mod tests {
         }
         let moved = given("alpha=tcp://10.0.0.1:2375?tls=/new", None);
         let silent = given("alpha=tcp://10.0.0.1:2375", None);
-        let (old, new) = (
-            "alpha tcp://10.0.0.1:2375?tls=/old",
-            "alpha tcp://10.0.0.1:2375?tls=/new",
-        );
+        let old = "alpha tcp://10.0.0.1:2375?tls=/old";
+        let new = "alpha tcp://10.0.0.1:2375?tls=/new";
         let cluster_of = |command| cluster([command]);
         check(&cluster_of(by_tls.clone()), vec![], &[old], &[]);
         check(&cluster_of(by_tls.clone()), vec![silent], &[old], &[]);

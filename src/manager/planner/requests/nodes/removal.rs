@@ -122,7 +122,8 @@ impl Cleanup {
         records: &Records,
         list: Json<'a>,
     ) -> (Vec<ItemFields<'a>>, Vec<ItemFields<'a>>) {
-        let (mut switches, mut remaining) = (Vec::new(), Vec::new());
+        let mut switches = Vec::new();
+        let mut remaining = Vec::new();
         for json in list.elements() {
             let item = ItemFields::of(json);
             let id = item.id.to_string();
@@ -151,7 +152,8 @@ impl Cleanup {
     ) -> BTreeSet<String> {
         let mut needed = BTreeSet::new();
         for network in list.elements().filter(|it| is_own(records, *it)) {
-            let (name, id) = (network.text_of("Name"), network.text_of("Id"));
+            let name = network.text_of("Name");
+            let id = network.text_of("Id");
             // An engine would remove the network of a stopped container, which then could not start.
             let mut joined = remaining.iter().flat_map(|it| &it.networks);
             if joined.any(|it| it.name == name || it.name == id || it.id == id) {

@@ -180,7 +180,8 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         if forbidden.is_empty() {
             return Ok(());
         }
-        let (members, allowed) = (forbidden.join(", "), allowed.name());
+        let members = forbidden.join(", ");
+        let allowed = allowed.name();
         Err(Error::Conflict(format!(
             "the label {HOST_CONFIG} sets {members}, which service-hostconfig={allowed} does not allow: leave that out, or run \
              `flotilla settings service-hostconfig=all`"
@@ -232,7 +233,8 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         port: ServicePort,
         before: Option<&VersionedSpec>,
     ) -> Result<(), Error> {
-        let (protocol, number) = (port.protocol, port.published);
+        let protocol = port.protocol;
+        let number = port.published;
         let mut known = before.iter().flat_map(|before| &before.ports);
         match why_reserved(self.cluster, self.team, protocol, number) {
             Some(why) if !known.any(|it| it.published == number) => Err(Error::Conflict(why)),
@@ -309,7 +311,8 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                 && !(self.is_port_avoided)(protocol, *number)
         };
         PORTS.into_iter().find(is_free).ok_or_else(|| {
-            let (first, last) = (PORTS.start(), PORTS.end());
+            let first = PORTS.start();
+            let last = PORTS.end();
             Error::Conflict(format!(
                 "all {protocol} ports from {first} to {last} are taken by services: give the port a number"
             ))
@@ -409,11 +412,9 @@ mod tests {
             spec: "{}".to_owned(),
             version: None,
         });
-        let (service, name, text) = (
-            ServiceId::from_number(1),
-            "web".to_owned(),
-            spec("a", &[80]),
-        );
+        let service = ServiceId::from_number(1);
+        let name = "web".to_owned();
+        let text = spec("a", &[80]);
         let wanted = specs(&world).wanted(&text, &read(&text).expect("a spec"), &name, None);
         let wanted = wanted.expect("a service");
         world.apply(Command::AddService {

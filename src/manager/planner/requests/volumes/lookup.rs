@@ -162,7 +162,8 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
     let node = view.inventory.node_by_reference(node).filter(is_there);
     let record = record.filter(|record| {
         node.is_some_and(|node| {
-            let (id, bound) = (node.info.id, record.location.bound());
+            let id = node.info.id;
+            let bound = record.location.bound();
             bound.is_none_or(|bound| bound == id)
                 && !superseded::is_superseded_volume(view.cluster, id, name)
         })

@@ -231,7 +231,8 @@ mod tests {
         let holds: [fn(&mut World); 2] = [
             |it| hold_recovered(&mut it.cluster),
             |it| {
-                let (node, force) = (node(1), true);
+                let node = node(1);
+                let force = true;
                 it.apply(Command::RemoveNode { node, force });
             },
         ];
@@ -242,7 +243,8 @@ mod tests {
                 labels,
                 ..VolumeSpec::plain("data")
             };
-            let (on, is_created) = (Some(node(1)), true);
+            let on = Some(node(1));
+            let is_created = true;
             world.apply(Command::AddVolume {
                 spec,
                 on,

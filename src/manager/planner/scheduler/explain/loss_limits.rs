@@ -52,12 +52,10 @@ fn without_majority(view: &View<'_>, node: NodeId, voters: &[ManagerId]) -> Opti
             .filter_map(|it| view.cluster.node_of_manager(*it))
     };
     let name = &hosts().find(|host| host.id == node)?.name;
-    let (all, lost) = (
-        voters.len(),
-        hosts()
-            .filter(|host| host.id == node || host.is_down())
-            .count(),
-    );
+    let all = voters.len();
+    let lost = hosts()
+        .filter(|host| host.id == node || host.is_down())
+        .count();
     let effect = "nothing would move, and tasks would not restart, until";
     match all {
         1 => Some(format!(

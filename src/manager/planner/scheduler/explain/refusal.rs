@@ -319,7 +319,8 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         }
         Reason::Lacks(short) if many => {
             let Shortfall { kind, need, of, .. } = *short;
-            let (need, of) = (kind.need(need), kind.amount(of));
+            let need = kind.need(need);
+            let of = kind.amount(of);
             write!(
                 f,
                 " {lack} {kind} (need {need}; {} free of {of})",
@@ -342,7 +343,8 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         Reason::LacksGeneric(shortfall) => write!(f, " {shortfall}"),
         Reason::DiskFull(disk) => write!(f, " {are} low on disk ({disk})"),
         Reason::ImageTooLarge { need, free } => {
-            let (need, free) = (Memory(*need), Memory(*free));
+            let need = Memory(*need);
+            let free = Memory(*free);
             write!(
                 f,
                 " {lack} disk space for the image (need {need}; {free} free)"

@@ -215,7 +215,8 @@ fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], tracked: &BTreeSet<Str
     let mut targets: Vec<(&Standby, Option<Box<Standby>>)> =
         others.map(|node| (node, None)).collect();
     for alike in claims.chunk_by(|(_, one), (_, next)| one == next) {
-        let (claim, mut rest) = (&alike[0].1, alike);
+        let claim = &alike[0].1;
+        let mut rest = alike;
         while !rest.is_empty() {
             let now = targets
                 .iter()

@@ -108,7 +108,8 @@ impl NodeCache {
         for id in &with_image ^ &self.with_image {
             self.change(id, |node| node.has_image = with_image.contains(&id));
         }
-        (self.holders, self.with_image) = (holders.to_vec(), with_image);
+        self.holders = holders.to_vec();
+        self.with_image = with_image;
     }
 
     fn change(&mut self, id: NodeId, change: impl FnOnce(&mut Candidate)) {
@@ -140,7 +141,8 @@ impl NodeCache {
 /// Returns a node with its current reservations and observations. The facts that depend on a request are left
 /// empty.
 pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
-    let (node, seen) = (view.cluster.node(id)?, view.inventory.node(id)?);
+    let node = view.cluster.node(id)?;
+    let seen = view.inventory.node(id)?;
     let counts = view.inventory.counts(&id);
     let committed = view.cluster.totals(id);
     let liveness = seen.health.liveness;

@@ -151,7 +151,8 @@ impl Ranking {
         request: &Request,
         excluded: &BTreeSet<NodeId>,
     ) -> Option<Decision> {
-        let (mut candidates, mut fit) = (self.entries.len(), self.fitting.len());
+        let mut candidates = self.entries.len();
+        let mut fit = self.fitting.len();
         let mut senders = self.senders.clone();
         for entry in excluded.iter().filter_map(|id| self.entries.get(id)) {
             candidates -= 1;

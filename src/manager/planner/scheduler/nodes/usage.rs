@@ -54,7 +54,8 @@ impl Gauge {
 
     /// Returns true if containers should leave a node.
     pub(crate) fn is_overloaded(self, node: &Usage, all: &Usage) -> bool {
-        let (load, average) = (self.of(node), self.of(all));
+        let load = self.of(node);
+        let average = self.of(all);
         match self {
             Self::Reserved => load > average + IMBALANCE_THRESHOLD,
             Self::WithoutRequests => load > average + average / 4 && !self.is_relieved(node, all),
@@ -63,7 +64,8 @@ impl Gauge {
 
     /// Returns true if the node should receive containers.
     pub(crate) fn is_underloaded(self, node: &Usage, all: &Usage) -> bool {
-        let (load, average) = (self.of(node), self.of(all));
+        let load = self.of(node);
+        let average = self.of(all);
         match self {
             Self::Reserved => load + IMBALANCE_THRESHOLD < average,
             Self::WithoutRequests => load + average / 4 < average && !self.is_filled(node, all),
@@ -72,7 +74,8 @@ impl Gauge {
 
     /// Returns true if an underloaded node has received enough containers.
     pub(crate) fn is_filled(self, node: &Usage, all: &Usage) -> bool {
-        let (load, average) = (self.of(node), self.of(all));
+        let load = self.of(node);
+        let average = self.of(all);
         match self {
             Self::Reserved => load + TOLERANCE >= average,
             Self::WithoutRequests => load + share(nominal(1), node.capacity) > average,
@@ -81,7 +84,8 @@ impl Gauge {
 
     /// Returns true if an overloaded node has shed enough containers.
     pub(crate) fn is_relieved(self, node: &Usage, all: &Usage) -> bool {
-        let (load, average) = (self.of(node), self.of(all));
+        let load = self.of(node);
+        let average = self.of(all);
         match self {
             Self::Reserved => load <= average + TOLERANCE,
             // It has less than one container too many.
@@ -229,7 +233,8 @@ mod tests {
                 unstated,
                 ..Usage::default()
             };
-            let (node, all) = (usage(1, node), usage(3, all));
+            let node = usage(1, node);
+            let all = usage(3, all);
             let actual = match (
                 gauge.is_overloaded(&node, &all),
                 gauge.is_relieved(&node, &all),

@@ -96,7 +96,8 @@ pub(crate) fn with_shared_ports<'a>(
 
 /// Gives a moving replica substitute host ports if another replica holds its own on the new node.
 pub fn substitute_held_ports(view: &View<'_>, reserved: &mut Reservation, random: &Random<'_>) {
-    let (node, ports) = (reserved.node, &mut reserved.ports);
+    let node = reserved.node;
+    let ports = &mut reserved.ports;
     let team = reserved.team.as_ref();
     let is_held = |claim: &PortClaim| {
         let holder = view.cluster.ports().holder_on(node, &claim.port);
@@ -287,7 +288,8 @@ mod tests {
             };
             let replaced = replaced.map(request);
             let numbers = world.view(|view| {
-                let (node, team) = (node(1), None);
+                let node = node(1);
+                let team = None;
                 super::share_ports(
                     view,
                     &wanted,

@@ -51,7 +51,8 @@ pub(crate) fn check(
     input: &CreateInput<'_>,
     ingress: &ContainerIngress,
 ) -> Result<(), Unplaceable> {
-    let (cluster, team) = (view.cluster, input.caller.team.as_ref());
+    let cluster = view.cluster;
+    let team = input.caller.team.as_ref();
     let networks = &input.wanted.networks;
     let is_closed = |name: &str| called(cluster, name).is_some_and(|network| is_internal(network));
     if !networks.is_empty() && networks.iter().all(|name| is_closed(name)) {

@@ -48,7 +48,8 @@ impl Scheduler {
         plan: &NodeLossPlan,
     ) -> (Vec<Movable>, Vec<Stranded>) {
         let groups = self.groups(view, plan, Vec::new());
-        let (mut movable, mut stay) = (Vec::new(), Vec::new());
+        let mut movable = Vec::new();
+        let mut stay = Vec::new();
         for (at, group) in groups.iter().enumerate() {
             let mut others = groups.iter().enumerate().filter(|(other, _)| *other != at);
             let reasons = group_stay_reason(view, plan, group).or_else(|| {

@@ -207,8 +207,10 @@ impl Scheduler {
     /// nodes from the fullest ones.
     fn even_out(&mut self, balance: &mut Balance<'_>, gauge: Gauge, limit: usize) {
         let all = sum(&balance.usage);
-        let (mut relieved, mut stuck) = (BTreeSet::new(), BTreeSet::new());
-        let (mut filled, mut spent) = (BTreeSet::new(), BTreeSet::new());
+        let mut relieved = BTreeSet::new();
+        let mut stuck = BTreeSet::new();
+        let mut filled = BTreeSet::new();
+        let mut spent = BTreeSet::new();
         while balance.moves.len() < limit {
             let nodes = balance.usage.iter();
             let too_full = nodes.filter(|(_, node)| gauge.is_overloaded(node, &all));
@@ -384,13 +386,15 @@ impl Balance<'_> {
 
 /// Returns how much a move reduces the imbalance between two nodes, or `None` if it does not.
 fn gain(gauge: Gauge, from: &Usage, to: &Usage, moved: &Usage) -> Option<u128> {
-    let (left, reached) = (from.without(moved), to.with(moved));
+    let left = from.without(moved);
+    let reached = to.with(moved);
     // `spread` would bring the next such container back otherwise.
     if gauge == Gauge::WithoutRequests && reached.spread_utilisation() > from.spread_utilisation() {
         return None;
     }
     let square = |usage: &Usage| u128::from(gauge.of(usage)).pow(2);
-    let (before, after) = (square(from) + square(to), square(&left) + square(&reached));
+    let before = square(from) + square(to);
+    let after = square(&left) + square(&reached);
     before.checked_sub(after).filter(|gain| *gain > 0)
 }
 

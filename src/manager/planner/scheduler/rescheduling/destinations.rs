@@ -157,12 +157,14 @@ mod tests {
             ..Request::default()
         });
         let choices = |view: &View<'_>, packing, is_reused: bool| {
-            let (mut cache, mut added) = (NodeCache::default(), AddedByNode::new());
+            let mut cache = NodeCache::default();
+            let mut added = AddedByNode::new();
             cache.refresh(view, (1..=3).map(node).collect());
             let mut destinations = Destinations::new(view, node(1), &mut added, packing);
             requests.each_ref().map(|request| {
                 if !is_reused {
-                    (destinations.nodes, destinations.refused) = (None, None);
+                    destinations.nodes = None;
+                    destinations.refused = None;
                 }
                 let chosen = destinations.choose(&mut cache, request);
                 chosen.inspect(|chosen| destinations.add(chosen.node, Added::one(request, "web")))

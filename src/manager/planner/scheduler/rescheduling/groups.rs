@@ -43,7 +43,8 @@ impl Group {
 
     pub(super) fn of(mut members: Vec<Workload>) -> Self {
         let mut request = Request::default();
-        let (mut hints, mut affinities) = (Vec::new(), Vec::new());
+        let mut hints = Vec::new();
+        let mut affinities = Vec::new();
         for at in 0..members.len() {
             let requested = std::mem::take(&mut members[at].request);
             request.claim = request.claim.saturating_add(requested.claim);
@@ -186,7 +187,8 @@ impl Group {
 /// Groups the containers that depend on each other.
 pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
     let mut joined: Vec<usize> = (0..workloads.len()).collect();
-    let (mut by_network, mut by_volume) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_network = BTreeMap::new();
+    let mut by_volume = BTreeMap::new();
     let names = workloads.iter().enumerate();
     let by_name: BTreeMap<_, _> = names.map(|(at, one)| (one.name.as_str(), at)).collect();
     for (at, workload) in workloads.iter().enumerate() {
@@ -233,7 +235,8 @@ pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
 
 /// Merges two groups (union-find). Each container points to an earlier member, and the root to itself.
 fn join(joined: &mut [usize], one: usize, other: usize) {
-    let (one, other) = (root_of(joined, one), root_of(joined, other));
+    let one = root_of(joined, one);
+    let other = root_of(joined, other);
     joined[one.max(other)] = one.min(other);
 }
 

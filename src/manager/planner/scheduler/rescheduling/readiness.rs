@@ -63,7 +63,8 @@ mod tests {
             reason: String::new(),
         });
         let leaving = |view: &View<'_>| {
-            let (to, is_needed) = (Some(node(3)), false);
+            let to = Some(node(3));
+            let is_needed = false;
             let all = Departures {
                 leaving: vec![vec![Departure {
                     request,

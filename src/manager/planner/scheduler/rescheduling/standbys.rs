@@ -38,8 +38,11 @@ impl Workload {
             return;
         };
         if self.is_removed_at_exit || (placement.belongs_to_task() && !placement.holds_resources) {
-            (self.request, self.affinities) = (Request::default(), Vec::new());
-            (self.stays, self.lacks, self.is_running) = (None, None, false);
+            self.request = Request::default();
+            self.affinities = Vec::new();
+            self.stays = None;
+            self.lacks = None;
+            self.is_running = false;
             return;
         }
         if placement.belongs_to_task() {
@@ -96,10 +99,8 @@ impl Scheduler {
                 .iter()
                 .filter_map(|it| view.cluster.volume(it));
             let is_automatic = records.all(|it| it.options().max_loss.is_some());
-            let (node, volume) = (
-                view.node_names(group.current),
-                group.volumes.first().map_or("", |it| it),
-            );
+            let node = view.node_names(group.current);
+            let volume = group.volumes.first().map_or("", |it| it);
             let why = match &group.obstacle {
                 Some(why) => Some(format!("its standby copy cannot be promoted: {why}")),
                 None => (!is_automatic).then(|| {
@@ -156,10 +157,8 @@ impl Scheduler {
             ..shared.as_ref().unwrap_or(&group.request).clone()
         };
         let is_current = |node| Some(node) == current;
-        let (there, request) = (
-            fit(&with_tolerance(true), &is_current),
-            with_tolerance(false),
-        );
+        let there = fit(&with_tolerance(true), &is_current);
+        let request = with_tolerance(false);
         let best = fit(&request, &is_current).or_else(|_| fit(&request, &is_safe));
         let best = best.or_else(|_| fit(&request, &|_| true)).ok().or(current);
         let best = best.or_else(|| fit(&Request::default(), &|_| true).ok());

@@ -127,8 +127,10 @@ impl Workload {
             .find_map(Result::err)
             .map(|what| format!("{what} is on that node only"));
         if !placement.holds_resources {
-            (self.request, self.affinities) = (Request::default(), Vec::new());
-            (self.lacks, self.is_running) = (None, false);
+            self.request = Request::default();
+            self.affinities = Vec::new();
+            self.lacks = None;
+            self.is_running = false;
         }
     }
 

@@ -408,7 +408,8 @@ fn local_dependencies(
     references: &[String],
     node: NodeId,
 ) -> (Vec<String>, Option<String>) {
-    let (mut needs, mut missing) = (Vec::new(), None);
+    let mut needs = Vec::new();
+    let mut missing = None;
     for reference in references {
         let seen = pins::needed(view, reference).ok().flatten();
         let placement = match &seen {

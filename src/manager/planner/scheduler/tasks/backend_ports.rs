@@ -36,7 +36,8 @@ pub(super) fn assign(
         return Ok(body);
     }
     let parse = || Body::parse(&body).map_err(|error| Unplaceable::Conflict(error.message));
-    let (parsed, mut edited) = (parse()?, parse()?);
+    let parsed = parse()?;
+    let mut edited = parse()?;
     let wanted = parsed
         .read()
         .map_err(|error| Unplaceable::Conflict(error.message))?;

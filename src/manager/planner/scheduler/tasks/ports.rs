@@ -34,7 +34,8 @@ fn host_port_pin(view: &View<'_>, task: &Task, port: &PublishedPort) -> Option<P
         .collect();
     let service = view.cluster.service(task.service);
     let team = service.and_then(|service| service.team.as_ref());
-    let (mut nodes, mut holders) = (BTreeSet::new(), BTreeSet::new());
+    let mut nodes = BTreeSet::new();
+    let mut holders = BTreeSet::new();
     for node in view.cluster.nodes() {
         let mut users = port_users(view, node.id, port);
         match users.find(|name| !replaced.contains(name)) {

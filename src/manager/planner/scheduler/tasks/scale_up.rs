@@ -171,10 +171,8 @@ impl ScaleUpSimulation {
 
     fn with_task(&mut self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
         self.tried += 1;
-        let (tasks_created, placed) = (
-            self.cluster.service(service)?.tasks_created,
-            self.placed(service),
-        );
+        let tasks_created = self.cluster.service(service)?.tasks_created;
+        let placed = self.placed(service);
         let steps = vec![TaskStep::Add {
             slot: (1..)
                 .map(Slot::Replica)

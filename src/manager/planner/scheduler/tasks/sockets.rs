@@ -106,7 +106,8 @@ mod tests {
         assert_eq!(tasks_on_workers(replicas(1), 1, 2), None);
         assert_eq!(tasks_on_workers(replicas(3), 1, 0), None);
         assert_eq!(tasks_on_workers(Mode::Global, 1, 2), None);
-        let (some, each) = (Some("some of its tasks"), Some("each of its tasks"));
+        let some = Some("some of its tasks");
+        let each = Some("each of its tasks");
         assert_eq!(tasks_on_workers(replicas(2), 1, 2), some);
         assert_eq!(tasks_on_workers(replicas(1), 0, 1), each);
         assert_eq!(tasks_on_workers(Mode::Global, 0, 1), each);

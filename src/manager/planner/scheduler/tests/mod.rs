@@ -304,7 +304,8 @@ fn gpus_are_counted_and_refusals_have_the_numbers() {
         generic: gpus(amount),
         ..request()
     };
-    let (two, all) = (asking(Amount::Count(2)), asking(Amount::All));
+    let two = asking(Amount::Count(2));
+    let all = asking(Amount::All);
     let none = GenericRequests::default();
     let nodes = [
         with_gpus(1, 4, &gpus(Amount::Count(3))),

@@ -58,7 +58,8 @@ fn any_candidate() -> impl Generates<Value = Candidate> {
             amounts,
         )| {
             let (capacity, claimed, unmanaged, containers, (gpus, of_engine, machine)) = amounts;
-            let ((gpus, used), (slots, newest_api)) = (gpus, of_engine);
+            let (gpus, used) = gpus;
+            let (slots, newest_api) = of_engine;
             let both = |amount| Resources::new(amount * 1_000_000_000, amount * GIB);
             let stated = gpus.map(|gpus| ("gpu", gpus)).into_iter().collect();
             let mut generic_capacity = GenericCapacity::new(stated, GenericUsage::default());

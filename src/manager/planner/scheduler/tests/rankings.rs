@@ -43,7 +43,8 @@ proptest! {
         (any_change(), 0..3_usize, proptest::collection::btree_set((1..24_u8).prop_map(node), 0..4)),
         1..120,
     )) {
-        let (mut nodes, mut rankings) = (Ledger::default(), Rankings::default());
+        let mut nodes = Ledger::default();
+        let mut rankings = Rankings::default();
         for ((number, changed), request, excluded) in steps {
             match changed {
                 Some(changed) => nodes.put(changed),

@@ -28,7 +28,8 @@ fn capacity_is_the_limit_without_headroom() {
 fn check(cpus: &[u64], committed: u64, most: u64, words: &str) {
     let service = ServiceId::from_number(1);
     let sizes = cpus.iter().map(|cpus| Resources::new(cpus * CPU, 1 << 30));
-    let (mut world, image) = (World::swarm(&sizes.collect::<Vec<_>>()), image_of_tasks());
+    let mut world = World::swarm(&sizes.collect::<Vec<_>>());
+    let image = image_of_tasks();
     world.adds_autoscaled(service, Resources::new(CPU, 0));
     world.view(|view| {
         let mut pool = ScaleUpSimulation::new(Arc::clone(view.cluster), Caller::local());

@@ -65,9 +65,12 @@ pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
 /// Six hours of pulses, a wave, or a random walk, of any size and pace and with any noise up to 25 %.
 pub(crate) fn random(seed: u64) -> Vec<f64> {
     let mut rng = Rng(seed);
-    let (low, high) = (rng.between(2.0, 10.0), rng.between(12.0, 32.0));
-    let (period, share) = (rng.between(120.0, 5400.0), rng.between(0.02, 0.7));
-    let (noise, mut walk) = (rng.between(0.0, 0.25), share);
+    let low = rng.between(2.0, 10.0);
+    let high = rng.between(12.0, 32.0);
+    let period = rng.between(120.0, 5400.0);
+    let share = rng.between(0.02, 0.7);
+    let noise = rng.between(0.0, 0.25);
+    let mut walk = share;
     let at_second = |at: usize| {
         let phase = (at as f64 / period).fract();
         walk = (walk + rng.between(-0.03, 0.03)).clamp(0.0, 1.0);

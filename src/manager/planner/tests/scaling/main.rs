@@ -37,7 +37,8 @@ fn every_reference_load_meets_the_aims() {
 #[test]
 #[ignore = "it takes minutes without optimisation"]
 fn nine_in_ten_random_loads_meet_each_aim() {
-    let (mut met, mut total) = ([0; TARGETS.len()], 0);
+    let mut met = [0; TARGETS.len()];
+    let mut total = 0;
     for (first, kind) in [(1002, "pulses"), (1000, "waves"), (1001, "random walks")] {
         let compare = |load: Vec<f64>| {
             let [flotilla, kubernetes] =
@@ -52,7 +53,8 @@ fn nine_in_ten_random_loads_meet_each_aim() {
             let mut sorted: Vec<_> = all.iter().map(|ratios| ratios[index]).collect();
             sorted.sort_by(f64::total_cmp);
             let within = sorted.partition_point(|ratio| *ratio <= limit);
-            let (median, worst) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
+            let median = sorted[sorted.len() / 2];
+            let worst = sorted[sorted.len() - 1];
             assert!(
                 median <= limit,
                 "{kind}: the median of {target} is {median}"

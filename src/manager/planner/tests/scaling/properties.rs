@@ -22,12 +22,14 @@ fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
             stabilisation: TICK * rng.below(12) as u32,
         };
         let mut both = [0, 1].map(|_| Demand::new(limits, Duration::ZERO));
-        let (mut replicas, mut level) = (min, 0.0);
+        let mut replicas = min;
+        let mut level = 0.0;
         for now in (1..40).map(|tick| TICK * tick) {
             if rng.below(8) == 0 {
                 level = rng.between(-10.0, 50.0).max(0.0);
             }
-            let (is_complete, is_updating) = (rng.below(10) > 0, rng.below(10) == 0);
+            let is_complete = rng.below(10) > 0;
+            let is_updating = rng.below(10) == 0;
             for (demand, needed) in both.iter_mut().zip([level, level * 1.3]) {
                 demand.record(
                     now,
@@ -161,16 +163,16 @@ fn bursts_count_once_they_repeat() {
 #[test]
 fn flat_load_does_not_flap() {
     let count = |kind, load: &[f64]| changes(&simulate(kind, load, 5, f64::INFINITY)[WARM_UP..]);
-    let (mut flotilla, mut kubernetes, mut most) = (0, 0, 0);
+    let mut flotilla = 0;
+    let mut kubernetes = 0;
+    let mut most = 0;
     for level in (20..320).map(|tenths| f64::from(tenths) / 10.0) {
         assert_eq!(count(Kind::Flotilla, &[level; 900]), 0, "at {level}");
         let load = noisy(1, |_| level);
         let own = count(Kind::Flotilla, &load);
-        (flotilla, kubernetes, most) = (
-            flotilla + own,
-            kubernetes + count(Kind::Kubernetes, &load),
-            most.max(own),
-        );
+        flotilla += own;
+        kubernetes += count(Kind::Kubernetes, &load);
+        most = most.max(own);
     }
     println!(
         "300 levels with noise, an hour each: {flotilla} changes, at most {most} at one level; Kubernetes: {kubernetes}"

@@ -49,14 +49,13 @@ pub(crate) fn changes(timeline: &[(u64, u64)]) -> usize {
 
 /// Returns the total and ready replicas for each second. One decision in 50 has no metrics.
 pub(crate) fn simulate(kind: Kind, load: &[f64], start: usize, saturation: f64) -> Vec<(u64, u64)> {
-    let ((every, mut rule), mut rng) = (kind.rule(), Rng(start as u64));
+    let (every, mut rule) = kind.rule();
+    let mut rng = Rng(start as u64);
     let mut ready_at = vec![0; (load[0].ceil() as usize).max(LIMITS.min as usize)];
     let mut seen = Vec::new();
     let second = |at: usize| {
-        let (replicas, ready) = (
-            ready_at.len() as u64,
-            ready_at.partition_point(|then| *then <= at) as u64,
-        );
+        let replicas = ready_at.len() as u64;
+        let ready = ready_at.partition_point(|then| *then <= at) as u64;
         seen.push(load[at].min(ready as f64 * saturation));
         let future = &load[at + 1..load.len().min(at + 1 + start)];
         let now = Moment {

@@ -128,16 +128,19 @@ async fn forward(
     guard: impl Send + 'static,
 ) -> Outcome {
     let path = exchange.route.operation.target(&[exchange.name()]);
-    let (target, version) = (with_query(path, exchange.raw_query()), exchange.version);
+    let target = with_query(path, exchange.raw_query());
+    let version = exchange.version;
     let client_side = hyper::upgrade::on(&mut exchange.request);
     let response = builder
         .client()
         .send_upgradable(version, &target, splice::upstream(exchange));
     let response = response.await.map_err(unreachable)?;
     // Keep-alive probes end the connection to a builder that is gone.
-    let (lost, span) = (std::future::pending(), tracing::debug_span!("team builder"));
+    let lost = std::future::pending();
+    let span = tracing::debug_span!("team builder");
     // An ssh login lasts only as long as its contact.
-    let (login, guard) = (Arc::clone(builder), (Arc::clone(builder), guard));
+    let login = Arc::clone(builder);
+    let guard = (Arc::clone(builder), guard);
     let reply = splice::hijack_until(lost, span, response, client_side, guard, None);
     Ok(reply.map(|body| delay_end(body, std::future::ready(()), login).boxed_unsync()))
 }
@@ -145,7 +148,8 @@ async fn forward(
 /// Runs `POST /build`. The stream ends once the tagged images are in the cluster, or with the reason why they are not.
 async fn classic_build(proxy: &Arc<Proxy>, team: Arc<Team>, exchange: Exchange) -> Outcome {
     let tags: Vec<_> = exchange.query()?.all("t").map(str::to_owned).collect();
-    let (proxy, caller) = (Arc::clone(proxy), exchange.peer.caller.clone());
+    let proxy = Arc::clone(proxy);
+    let caller = exchange.peer.caller.clone();
     let builder = connect(&proxy, &team).await?;
     let reply = forward(&builder, exchange, ()).await?;
     if !reply.status().is_success() {

@@ -77,7 +77,8 @@ pub(super) async fn copy_of(
     let (Some(copy), Ok(given)) = (name_in_cluster(team, name), ImageRef::parse(name)) else {
         return Ok(None);
     };
-    let (tag, core) = (copy.familiar(), &proxy.manager.core);
+    let tag = copy.familiar();
+    let core = &proxy.manager.core;
     if let Some(error) = failures.images.remove(&tag) {
         return Err(error);
     }

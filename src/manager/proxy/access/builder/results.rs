@@ -93,7 +93,8 @@ impl Results {
             Some(watch) => watch,
             None => {
                 let known = tags(&builder).await?;
-                let (endpoint, builder) = (team.builder().cloned(), Arc::clone(&builder));
+                let endpoint = team.builder().cloned();
+                let builder = Arc::clone(&builder);
                 slot.insert(Watch {
                     endpoint,
                     builder,
@@ -104,7 +105,8 @@ impl Results {
                 })
             }
         };
-        (watch.builder, watch.outage) = (Arc::clone(&builder), None);
+        watch.builder = Arc::clone(&builder);
+        watch.outage = None;
         watch.note_diverged(proxy, team).await?;
         Ok(Build {
             builder,
@@ -115,8 +117,8 @@ impl Results {
 
     /// Copies the images whose tags have moved since a build began.
     pub(super) async fn copy_new(proxy: &Proxy, team: &Team, caller: &Caller) -> Failures {
-        let (mut slot, mut failures) =
-            (proxy.built.of(team).lock_owned().await, Failures::default());
+        let mut slot = proxy.built.of(team).lock_owned().await;
+        let mut failures = Failures::default();
         slot.take_if(|watch| watch.endpoint.as_ref() != team.builder());
         let Some(watch) = slot.as_mut() else {
             return failures;

@@ -200,8 +200,10 @@ impl BuildConnection {
 
     /// Commits the built tags in the background, after the client's last connection has ended.
     fn commit_tags_in_background(&self) {
-        let (builders, host) = (self.builders.clone(), Arc::clone(&self.host));
-        let (manager, caller) = (Arc::clone(&self.manager), self.caller.clone());
+        let builders = self.builders.clone();
+        let host = Arc::clone(&self.host);
+        let manager = Arc::clone(&self.manager);
+        let caller = self.caller.clone();
         spawn_detached(
             tracing::debug_span!("commit_tags", node = %host.info.name),
             async move {

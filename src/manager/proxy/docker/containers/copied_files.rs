@@ -49,7 +49,8 @@ pub(super) async fn extract(
     mut exchange: Exchange,
     container: &Container,
 ) -> Outcome {
-    let (archive, query) = (exchange.read_body().await?, exchange.raw_query().to_owned());
+    let archive = exchange.read_body().await?;
+    let query = exchange.raw_query().to_owned();
     *exchange.request.body_mut() = full(archive.clone());
     let reply = forward_to(host, exchange, container).await?;
     // Another node's engine may not be able to decompress an archive safely.

@@ -108,8 +108,10 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         label_warnings::of_container(wanted, image)
     }));
     if exchange.peer.caller.team.is_none() {
-        let (volumes, networks) = (wanted.volumes.iter(), wanted.networks.iter());
-        let (volumes, networks) = (volumes.map(|it| &*it.name), networks.map(|it| &**it));
+        let volumes = wanted.volumes.iter();
+        let networks = wanted.networks.iter();
+        let volumes = volumes.map(|it| &*it.name);
+        let networks = networks.map(|it| &**it);
         warnings.extend(ownership::warnings(
             &proxy.manager.cluster(),
             volumes,

@@ -129,7 +129,8 @@ async fn start(
     placement: &Placement,
     member: &Member,
 ) -> Outcome {
-    let (deploys, request) = (&proxy.manager.deploys, placement.request);
+    let deploys = &proxy.manager.deploys;
+    let request = placement.request;
     let caller = exchange.peer.caller.clone();
     deploys
         .until_startable(&member.service)
@@ -189,7 +190,8 @@ fn check_still_wanted(
 }
 
 async fn stop_or_remove(proxy: &Proxy, exchange: Exchange, placement: &Placement) -> Outcome {
-    let (deploys, request) = (&proxy.manager.deploys, placement.request);
+    let deploys = &proxy.manager.deploys;
+    let request = placement.request;
     let is_stop = exchange.route.operation == Operation::ContainerStop;
     let full_id = full_id(&exchange);
     match placement.deploy.as_deref() {

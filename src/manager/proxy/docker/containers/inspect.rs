@@ -22,7 +22,8 @@ use crate::forward::with_query;
 /// Inspects a container on its engine.
 pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (mut host, mut container) = proxy.container(exchange.name())?;
-    let (operation, version) = (exchange.route.operation, exchange.version);
+    let operation = exchange.route.operation;
+    let version = exchange.version;
     let query = exchange.raw_query().to_owned();
     let call = |container: &Container| {
         let path = operation.target(&[&container.id.to_string()]);

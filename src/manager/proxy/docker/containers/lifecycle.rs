@@ -134,7 +134,8 @@ async fn stop(
         .await
         .map_err(from_manager)?;
     let is_kill = exchange.route.operation == Operation::ContainerKill;
-    let (at, stopped) = (Arc::clone(&host), Arc::clone(&container));
+    let at = Arc::clone(&host);
+    let stopped = Arc::clone(&container);
     // The event `stop` may come before `die`, and only `die` changes the container's state.
     let mut outcome = finish(proxy, exchange, at, stopped, Some("die")).await;
     if outcome.is_ok() {
@@ -157,7 +158,8 @@ async fn stop(
 /// Returns the error for a start or stop that the engine has executed, but that a rescheduling of the container would
 /// undo.
 fn not_recorded(container: &Container, done: &str, error: flotilla_control::Error) -> ApiError {
-    let (name, node) = (container.name(), &container.host.name);
+    let name = container.name();
+    let node = &container.host.name;
     if matches!(error, flotilla_control::Error::Rescheduled { .. }) {
         return ApiError::unavailable(format!(
             "container {name} was {done} on node {node}, but has been rescheduled meanwhile: run the command again for its replacement"
@@ -213,7 +215,8 @@ async fn start(
             }
             let is_repeated = exchange.attempt.is_repeated;
             let exchange = without_cancellation(exchange);
-            let (on, starting) = (Arc::clone(&host), Arc::clone(&container));
+            let on = Arc::clone(&host);
+            let starting = Arc::clone(&container);
             let started = finish(proxy, exchange, on, starting, Some(last)).await;
             match started {
                 // An earlier leader started it. It has exited and is being removed because of `--rm`.
@@ -502,7 +505,8 @@ async fn rename(
 /// Returns the error for a rename that the inventory does not reflect. After a success, clients would expect the new
 /// name to resolve.
 fn unobserved_rename_error(container: &Container, new_name: &str) -> ApiError {
-    let (node, name) = (&container.host.name, container.name());
+    let node = &container.host.name;
+    let name = container.name();
     ApiError::unavailable(format!(
         "node {node} was lost while it renamed {name}: the container is called {new_name} once the node is back, if that name is still free"
     ))

@@ -111,7 +111,8 @@ async fn attach(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Ok(found) => found,
         Err(error) => return Ok(reply::stream_error(&error)),
     };
-    let (id, reference) = (container.id.to_string(), exchange.name().to_owned());
+    let id = container.id.to_string();
+    let reference = exchange.name().to_owned();
     let path = exchange.route.operation.target(&[&id]);
     let target = with_query(path, exchange.raw_query());
     let reply = splice::upgrade(&host, &target, exchange, proxy.open.enter(), None).await?;
@@ -132,7 +133,8 @@ async fn commit(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let (host, container) = proxy.container(query.text("container"))?;
     query.set("container", &container.id.to_string());
-    let (repository, tag) = (query.text("repo"), query.text("tag"));
+    let repository = query.text("repo");
+    let tag = query.text("tag");
     let name = images::joined(repository, tag);
     let caller = exchange.peer.caller.clone();
     let target = with_query(exchange.route.operation.target(&[]), &query.encode());

@@ -57,7 +57,8 @@ fn expect_no_volume_moves(proxy: &Proxy, caller: &Caller) -> Result<(), ApiError
 
 /// Removes stopped containers on every node that the filters name.
 pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let (query, caller) = (exchange.query()?, &exchange.peer.caller);
+    let query = exchange.query()?;
+    let caller = &exchange.peer.caller;
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::CONTAINER_PRUNE)?;
     expect_no_volume_moves(proxy, caller)?;

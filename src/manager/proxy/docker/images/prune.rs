@@ -40,7 +40,8 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     // No container holds the image of disk checks.
     let sparing = prunes::sparing(&wanted, labels::SWITCH)
         .filter(|_| prunes_all(&wanted) && !is_switch_label_inherited(proxy));
-    let (path, for_engines) = ("/images/prune", sparing.as_ref().unwrap_or(&wanted));
+    let path = "/images/prune";
+    let for_engines = sparing.as_ref().unwrap_or(&wanted);
     let (hosts, call) = prunes::prepare(proxy, path, &query, for_engines, exchange.version);
     join_all(
         hosts
@@ -125,7 +126,8 @@ async fn prune_one_by_one(
     until: Option<Timestamp>,
 ) -> Result<Pruned, Error> {
     let before = layers_size(host).await?;
-    let (node, mut records) = (host.observed(), Vec::new());
+    let node = host.observed();
+    let mut records = Vec::new();
     for image in images(host, candidates(wanted)).await?.all() {
         // Checked for each image, since a container may have been created meanwhile.
         if !is_wanted(image, wanted, until)

@@ -45,7 +45,8 @@ impl Repository {
             names.iter().filter(is_in_it).cloned()
         };
         let mut tags = BTreeSet::new();
-        let (mut tagged, mut by_digest) = (BTreeSet::new(), Vec::new());
+        let mut tagged = BTreeSet::new();
+        let mut by_digest = Vec::new();
         for image in images {
             let mut in_it = names_in_it(&image.tags, ':').peekable();
             if in_it.peek().is_some() {

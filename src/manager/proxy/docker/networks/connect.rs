@@ -238,7 +238,8 @@ async fn change(
     }
     // For the engine the network is a bridge. An overlay gives another error.
     if managed.is_overlay() && response.message().contains("already exists in network") {
-        let (name, network) = (container.name(), &managed.name);
+        let name = container.name();
+        let network = &managed.name;
         return Err(ApiError::conflict(format!(
             "{name} is already attached to network {network}"
         )));
@@ -312,7 +313,8 @@ async fn defer_disconnect(
     host: &Host,
     placement: Option<Arc<Placement>>,
 ) -> Outcome {
-    let (manager, down) = (&proxy.manager, down(host));
+    let manager = &proxy.manager;
+    let down = down(host);
     let left = manager.view(|view| {
         membership::deferred_disconnect(find(view, &request.network), placement, down)
     });

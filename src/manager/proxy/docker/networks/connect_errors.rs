@@ -13,7 +13,8 @@ use crate::forward::reply::from_manager;
 /// Returns the warning for a container that has joined an overlay network, and whose `resolv.conf` could not be pointed
 /// at a switch.
 pub(super) fn warning(container: &Container, network: &Network) -> String {
-    let (name, network) = (container.name(), &network.name);
+    let name = container.name();
+    let network = &network.name;
     format!(
         "container {name} reaches all addresses of network {network}, but cannot resolve names on other hosts: \
          recreate it with --network {network}"

@@ -27,7 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, ApiError> {
     let subnet = network.overlay.as_ref().map(|overlay| overlay.subnet);
     let subnet = subnet.map(|subnet| subnet.to_string()).unwrap_or_default();
-    let (spec, name) = (network.spec.as_bytes(), &network.name);
+    let spec = network.spec.as_bytes();
+    let name = &network.name;
     render_overlay(spec, name, network.id, network.created, subnet, members)
         .map(String::into_bytes)
         .map_err(|error| parse_error(network, &error))

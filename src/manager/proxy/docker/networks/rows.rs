@@ -147,7 +147,8 @@ fn listed_by_engines<'a>(
 
 /// Returns the description of a network that no engine has.
 pub(super) fn render_record(network: &flotilla_model::Network) -> Result<String, Malformed> {
-    let (spec, name) = (network.spec.as_bytes(), &network.name);
+    let spec = network.spec.as_bytes();
+    let name = &network.name;
     shown(spec, name, network.id, network.created)
 }
 

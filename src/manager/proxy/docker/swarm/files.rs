@@ -90,7 +90,8 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
 
 async fn create(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
     let spec = FileSpec::parse(kind, &body_of(&mut exchange).await?)?;
-    let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
+    let request = exchange.attempt.request;
+    let caller = &exchange.peer.caller;
     let services = &proxy.manager.services;
     let created = services.create_file(kind, spec, request, caller).await;
     let id = created.map_err(from_manager)?;

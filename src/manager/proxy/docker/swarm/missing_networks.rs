@@ -54,7 +54,8 @@ mod tests {
     #[test]
     fn an_added_network_replaces_a_missing_one() {
         let mut world = World::new(1);
-        let (id, gone) = (ServiceId::from_number(1), network(1).to_string());
+        let id = ServiceId::from_number(1);
+        let gone = network(1).to_string();
         world.apply(Command::RaiseFeatureLevel {
             level: FEATURE_LEVEL,
         });

@@ -311,7 +311,8 @@ impl Entry {
     }
 
     fn engine_json(&self, node: &flotilla_model::Node, host: &Host) -> String {
-        let (facts, health) = (host.facts(), host.health());
+        let facts = host.facts();
+        let health = host.health();
         let info = json_view::View::parse(&facts.info).ok();
         let architecture = info.map(|info| info.text_of("Architecture").into_owned());
         let generic = node.generic();

@@ -31,7 +31,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let spec = with_network_ids(proxy, &spec)?;
     let (spec, of_binds) = crate::files::with_uploads(proxy, &mut exchange, spec).await?;
     let (spec, not_pinned) = pinned(proxy, spec, &mut exchange).await?;
-    let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
+    let auth = registry_auth(&exchange);
+    let request = exchange.attempt.request;
     let services = &proxy.manager.services;
     let caller = &exchange.peer.caller;
     let member = stored_spec::label(&spec, labels::STACK).and_then(|name| {
@@ -85,7 +86,8 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ServiceUpdate::Spec { text, .. } => Some(text.clone()),
         ServiceUpdate::Rollback => None,
     };
-    let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
+    let request = exchange.attempt.request;
+    let caller = &exchange.peer.caller;
     let services = &proxy.manager.services;
     let updated = services.update_service(id, version, update, request, caller);
     let updated = recorded(proxy, member_of_stack(proxy, id), caller, updated).await;
@@ -149,7 +151,8 @@ pub(crate) async fn warnings(
     if let Some(service) = service {
         warnings.extend(proxy.entry.service_warnings(&service).await);
         warnings.extend(proxy.manager.services.socket_warning(&service));
-        let (cluster, spec) = (proxy.manager.cluster(), service.spec.read());
+        let cluster = proxy.manager.cluster();
+        let spec = service.spec.read();
         if let (Ok(spec), None) = (&spec, &service.team) {
             let volumes = spec
                 .task

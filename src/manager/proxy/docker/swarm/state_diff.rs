@@ -127,7 +127,8 @@ fn updated(old: &Service, new: &Service) -> Event {
         let update = service.update.as_ref();
         update.map(|update| update.state.name().to_owned())
     };
-    let (was, is) = (old.spec.read().ok(), new.spec.read().ok());
+    let was = old.spec.read().ok();
+    let is = new.spec.read().ok();
     let replicas = |mode: Mode| match mode {
         Mode::Replicated { replicas } => Some(replicas.to_string()),
         Mode::Global | Mode::GlobalJob | Mode::ReplicatedJob { .. } => None,
@@ -231,7 +232,8 @@ mod tests {
             with_volumes: false,
         };
         check(set(Availability::Pause), "");
-        let (spec, version) = ("{}".to_owned(), None);
+        let spec = "{}".to_owned();
+        let version = None;
         check(Command::SetSwarm { spec, version }, "");
         check(set(Availability::Pause), "");
         check(set(Availability::Active), "node update active pause host1");

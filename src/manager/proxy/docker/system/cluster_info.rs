@@ -72,12 +72,14 @@ pub(super) fn add_node(
     health: &Health,
     now: Timestamp,
 ) {
-    let (id, facts) = (seen.info.id, &seen.facts);
+    let id = seen.info.id;
+    let facts = &seen.facts;
     let node: Option<&flotilla_model::Node> = view.cluster.node(id).map(AsRef::as_ref);
     let counts = view.inventory.counts(&id);
     let committed = view.cluster.totals(id).claimed;
     let reserved = counts.unmanaged_claims.saturating_add(committed);
-    let (containers, paused) = (counts.containers, counts.paused);
+    let containers = counts.containers;
+    let paused = counts.paused;
     let running = counts.running.saturating_sub(paused);
     let generic_capacity = view.generic_capacity(id);
     let generic = generic_capacity.all_left().map(|(name, left)| {
@@ -89,7 +91,8 @@ pub(super) fn add_node(
     cluster.running += running;
     cluster.paused += paused;
     if health.liveness == Liveness::Down {
-        let (name, reason) = (&seen.info.name, &health.reason);
+        let name = &seen.info.name;
+        let reason = &health.reason;
         let warning = format!("WARNING: node {name} is down: {reason}");
         cluster.warnings.push(warning);
     } else {
@@ -101,7 +104,8 @@ pub(super) fn add_node(
         }
     }
     if seen.clock_ahead_seconds != 0 && health.liveness != Liveness::Down {
-        let (name, seconds) = (&seen.info.name, seen.clock_ahead_seconds.unsigned_abs());
+        let name = &seen.info.name;
+        let seconds = seen.clock_ahead_seconds.unsigned_abs();
         let direction = if seen.clock_ahead_seconds > 0 {
             "ahead of"
         } else {

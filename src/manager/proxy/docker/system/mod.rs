@@ -193,7 +193,8 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     pool.warnings.extend(advice.map(|why| {
         format!("WARNING: {why}: `flotilla rebalance` evens that out (--dry-run shows how)")
     }));
-    let (rescheduler, down) = (&proxy.manager.rescheduler, proxy.fleet.lost());
+    let rescheduler = &proxy.manager.rescheduler;
+    let down = proxy.fleet.lost();
     for (node, waiting) in rescheduler.waiting_for_all(down.keys().copied()).await {
         if let Some(host) = down.get(&node).filter(|_| !waiting.is_empty()) {
             pool.warnings.push(format!(
@@ -227,7 +228,8 @@ fn with_listed_counts(proxy: &Proxy, host: &Host, body: &[u8]) -> Result<Vec<u8>
             .map(|it| it.state),
     );
     let count = |state| states.iter().filter(|it| **it == state).count();
-    let (running, paused) = (count(RunState::Running), count(RunState::Paused));
+    let running = count(RunState::Running);
+    let paused = count(RunState::Paused);
     let mut edit = Edit::new(&body)?;
     for (name, count) in [
         ("Containers", states.len()),
@@ -265,7 +267,8 @@ fn cluster_summary(proxy: &Proxy, hosts: &[Arc<Host>]) -> ClusterInfo {
     let managers = managers.map_or_else(Vec::new, |all| all.list());
     cluster_info::add_managers(&mut pool, &managers);
     for host in hosts {
-        let (seen, health) = (host.observed(), proxy.manager.nodes.health_of(host));
+        let seen = host.observed();
+        let health = proxy.manager.nodes.health_of(host);
         images.extend(seen.images.all().iter().map(|image| image.id.clone()));
         let add = |view: &View<'_>| cluster_info::add_node(&mut pool, view, &seen, &health, now);
         proxy.manager.view(add);

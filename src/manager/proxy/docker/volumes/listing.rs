@@ -167,7 +167,8 @@ impl Listing<'_> {
         let listed: Vec<_> = listed
             .map(|((node, name), _)| (*node, name.as_str()))
             .collect();
-        let (names, places) = (self.cached.names(), self.places());
+        let names = self.cached.names();
+        let places = self.places();
         rows(&listed, &hidden, &superseded, &names, &places)
     }
 

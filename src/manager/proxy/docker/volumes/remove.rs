@@ -158,7 +158,8 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
         }
     }
     let (hosts, call) = prunes::prepare(proxy, "/volumes/prune", &query, &wanted, exchange.version);
-    let (caller, cluster) = (&exchange.peer.caller, proxy.manager.cluster());
+    let caller = &exchange.peer.caller;
+    let cluster = proxy.manager.cluster();
     let mut by_name = Vec::new();
     for host in &hosts {
         by_name.push(is_old(host) || endangers(&cluster, host.info.id, &wanted)?);
@@ -171,7 +172,8 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
             false => prune_one(proxy, host, &call, caller).await,
         });
     let mut total = Pruned::default();
-    let (mut parts, mut gone) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut gone = Vec::new();
     for (own, pruned) in join_all(pruned).await {
         parts.push(own);
         total.space_reclaimed += pruned.space_reclaimed;

@@ -124,7 +124,8 @@ mod tests {
             let marked = marked.filter(move |text| text.ends_with(mark));
             marked.map(read).collect()
         };
-        let (deferred, superseded) = (marked('!'), marked('~'));
+        let deferred = marked('!');
+        let superseded = marked('~');
         let listed: Vec<_> = listed.split_whitespace().map(read).collect();
         let records = records.iter().copied().collect();
         let shown: Vec<_> = rows(&listed, &deferred, &superseded, &NODES, &records)

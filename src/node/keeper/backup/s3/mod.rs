@@ -192,7 +192,9 @@ impl Storage for S3 {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
-        let (mut found, mut token, key) = (Vec::new(), None, self.key(path));
+        let mut found = Vec::new();
+        let mut token = None;
+        let key = self.key(path);
         loop {
             let (_, page) = self.page(path, token)?;
             for object in page.contents {
@@ -223,7 +225,8 @@ impl Storage for S3 {
         let action = self.bucket.get_object(Some(&self.credentials), &key);
         let url = action.sign(VALIDITY).into();
         // A cache between the node and the server may change the range, so it is not signed.
-        let (method, headers) = (Method::GET, Vec::from_iter(header));
+        let method = Method::GET;
+        let headers = Vec::from_iter(header);
         match self.client.call(&Call {
             method,
             url,

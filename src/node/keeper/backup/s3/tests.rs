@@ -34,8 +34,8 @@ fn exchange<T>(responses: &[(u16, &str)], work: impl FnOnce(&S3) -> T) -> (T, Ve
     let received = std::sync::Arc::clone(&requests);
     thread::spawn(move || {
         for (status, body) in responses {
-            let (mut stream, mut head) =
-                (BufReader::new(listener.accept().unwrap().0), String::new());
+            let mut stream = BufReader::new(listener.accept().unwrap().0);
+            let mut head = String::new();
             while stream.read_line(&mut head).unwrap() > 2 {}
             let length = head
                 .lines()
@@ -113,21 +113,21 @@ fn a_new_file_never_replaces_another() {
 
 #[test]
 fn requests_go_through_the_proxy_unless_the_host_is_an_exception() {
-    let (listener, mut given) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        bucket("http://s3.lab.invalid", "backups", ""),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut given = bucket("http://s3.lab.invalid", "backups", "");
     let url = Secret(format!(
         "http://user:p%40ss@{}",
         listener.local_addr().unwrap()
     ));
     let proxy = thread::spawn(move || {
-        let (mut stream, mut head) = (BufReader::new(listener.accept().unwrap().0), String::new());
+        let mut stream = BufReader::new(listener.accept().unwrap().0);
+        let mut head = String::new();
         while stream.read_line(&mut head).unwrap() > 2 {}
         head
     });
     for (exceptions, is_used) in [("other.invalid", true), ("localhost, lab.invalid", false)] {
-        let (url, exceptions) = (url.clone(), exceptions.to_owned());
+        let url = url.clone();
+        let exceptions = exceptions.to_owned();
         given.proxy = Some(keeper::Proxy { url, exceptions });
         let storage = S3::new(&given, Duration::ZERO).unwrap();
         assert_eq!(storage.client.route.contains("proxy"), is_used);

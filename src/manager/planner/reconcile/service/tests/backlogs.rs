@@ -48,7 +48,8 @@ fn an_update_visits_as_many_tasks_per_slot_at_any_size() {
         assert_eq!(world.update(), Some(UpdateState::Completed));
         world.incremental.get_mut().visited.get() / replicas
     };
-    let (small, large) = (visits_per_slot(12), visits_per_slot(60));
+    let small = visits_per_slot(12);
+    let large = visits_per_slot(60);
     assert!(large <= small * 3 / 2, "{small} and {large}");
 }
 

@@ -98,7 +98,8 @@ proptest! {
     #[test]
     fn service_always_converges(events in prop::collection::vec(any_event(), 1..12)) {
         let mut world = World::new(3);
-        let (mut replicas, mut image) = (2, "it");
+        let mut replicas = 2;
+        let mut image = "it";
         world.create("2 it");
         for event in events {
             world.happens(event, &mut replicas, &mut image);

@@ -133,7 +133,8 @@ impl World {
             };
             let facts = Facts::remembered(None, self.now);
             let mut node = SeenNode::new(Arc::new(info), facts, health);
-            (node.is_listed, node.usage_known) = (true, true);
+            node.is_listed = true;
+            node.usage_known = true;
             node
         });
         seen.health.liveness = if is_up {

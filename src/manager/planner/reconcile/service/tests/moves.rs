@@ -86,7 +86,8 @@ fn an_exclusive_task_waits_until_its_node_is_confirmed_lost() {
             why.is_some_and(|why| why.contains("confirm-lost n1")),
             "{at}"
         );
-        let (node, is_off) = (node(1), true);
+        let node = node(1);
+        let is_off = true;
         world.apply(Command::ConfirmLost { node, is_off });
         world.settle();
         assert_eq!(world.shown(), "1@n2 running", "{at}");

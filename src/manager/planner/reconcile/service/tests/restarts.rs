@@ -81,7 +81,8 @@ fn lost_tasks_are_replaced_and_removed_when_the_node_returns() {
 #[test]
 fn a_drained_node_keeps_its_tasks_until_others_run() {
     let mut world = World::new(2);
-    (world.capacity, world.most_at_once) = (1, 0);
+    world.capacity = 1;
+    world.most_at_once = 0;
     world.create("2 it");
     world.apply(Command::UpdateNode {
         node: node(1),

@@ -147,7 +147,8 @@ fn a_container_that_is_removed_or_killed_does_not_fail_the_update() {
         world.lists(request, "exited", "Exited (137) 1 second ago");
         let mut killed =
             Container::clone(world.inventory.get(&container(request)).expect("listed"));
-        (killed.signalled, killed.since.finished) = (Some(1), Some(2));
+        killed.signalled = Some(1);
+        killed.since.finished = Some(2);
         world.inventory.put(Arc::new(killed));
     };
     for interfere in [remove, kill] {

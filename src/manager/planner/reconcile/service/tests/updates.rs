@@ -42,7 +42,8 @@ fn task_stops_once_its_successor_exists_or_needs_its_capacity() {
         .find_map(|task| task.request.filter(|_| task.number == 2));
     assert!(tasks_created.is_some() && old(&world).state == TaskState::Shutdown);
     // The next one fits only once this one is gone.
-    (world.capacity, world.most_at_once) = (1, 0);
+    world.capacity = 1;
+    world.most_at_once = 0;
     world.change(TASKS, "1 newer");
     assert_eq!(world.images(), "new");
     world.pass(2);
