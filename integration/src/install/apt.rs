@@ -11,14 +11,17 @@ use crate::process;
 
 pub(super) fn install_packages(packages: &[&str]) -> Result<()> {
     let install = || {
-        let mut apt = apt_get(None);
-        apt.args(["install", "-y", "-q", "--no-install-recommends"])
+        let mut install = apt("apt-get");
+        // The machine's own updates may hold dpkg's lock.
+        install
+            .args(["install", "-y", "-q", "--no-install-recommends"])
+            .args(["--no-upgrade", "-o", "DPkg::Lock::Timeout=300"])
             .args(packages);
-        process::succeed(&mut apt, INSTALL_TIMEOUT)
+        process::succeed(&mut install, INSTALL_TIMEOUT)
     };
     // A fresh machine has empty package lists.
     if install().is_err() {
-        process::succeed(apt_get(None).args(["update", "-q"]), INSTALL_TIMEOUT)?;
+        process::succeed(apt("apt-get").args(["update", "-q"]), INSTALL_TIMEOUT)?;
         install().with_context(|| {
             format!("install {} by hand, then try again", packages.join(" and "))
         })?;
@@ -26,32 +29,26 @@ pub(super) fn install_packages(packages: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn apt_get(config: Option<&Path>) -> Command {
-    let mut command = Command::new("apt-get");
+fn apt(program: &str) -> Command {
+    let mut command = Command::new(program);
     command
         .env("DEBIAN_FRONTEND", "noninteractive")
         .env("LC_ALL", "C");
-    if let Some(config) = config {
-        command.env("APT_CONFIG", config);
-    }
     command
 }
 
 /// A suite of the machine's package archive, with its own package lists.
+///
+/// **Invariant**: what it provides does not depend on the packages that the machine has installed or prefers.
 pub(super) struct Archive {
     suite: &'static str,
     dir: PathBuf,
-    config: PathBuf,
 }
 
 impl Archive {
     pub(super) fn open(suite: &'static str) -> Result<Self> {
         let dir = lab_dir().join("apt").join(suite);
-        let archive = Self {
-            suite,
-            config: dir.join("apt.conf"),
-            dir,
-        };
+        let archive = Self { suite, dir };
         let fresh = archive.dir.join("fresh");
         if fresh.is_file() {
             return Ok(archive);
@@ -66,22 +63,37 @@ impl Archive {
             )
         })?;
         fs::write(archive.sources(), source).context("cannot write the package source")?;
-        let at = archive.dir.display();
-        let config = format!(
-            "Dir::Etc::SourceList \"/dev/null\";\nDir::Etc::SourceParts \"{at}/sources\";\n\
-             Dir::Etc::Preferences \"/dev/null\";\nDir::Etc::PreferencesParts \"{at}/none\";\n\
-             Dir::State::Lists \"{at}/lists\";\nDir::Cache \"{at}/cache\";\n\
-             Acquire::Languages \"none\";\nAcquire::Retries \"3\";\nAPT::Sandbox::User \"root\";\n"
-        );
-        fs::write(&archive.config, config).context("cannot write the package settings")?;
         archive.read_lists()?;
         fs::write(fresh, "").context("cannot mark the package lists")?;
         Ok(archive)
     }
 
+    /// Returns one of apt's programs, set up for this suite. Unlike `APT_CONFIG`, options override the machine's files.
+    fn apt(&self, program: &str) -> Command {
+        let at = self.dir.display();
+        let mut command = apt(program);
+        for option in [
+            "Dir::Etc::SourceList=/dev/null",
+            &format!("Dir::Etc::SourceParts={at}/sources"),
+            "Dir::Etc::Preferences=/dev/null",
+            &format!("Dir::Etc::PreferencesParts={at}/none"),
+            // apt would prefer an installed version that is newer than the suite's, and cannot download it.
+            "Dir::State::status=/dev/null",
+            &format!("Dir::State::Lists={at}/lists"),
+            &format!("Dir::Cache={at}/cache"),
+            "APT::Default-Release=",
+            "APT::Sandbox::User=root",
+            "Acquire::Languages=none",
+            "Acquire::Retries=3",
+        ] {
+            command.args(["-o", option]);
+        }
+        command
+    }
+
     fn read_lists(&self) -> Result<()> {
         print_line(&format!("reading the package lists of {}", self.suite));
-        let mut update = apt_get(Some(&self.config));
+        let mut update = self.apt("apt-get");
         process::succeed(
             update.args(["update", "-q", "--error-on=any"]),
             INSTALL_TIMEOUT,
@@ -90,10 +102,8 @@ impl Archive {
     }
 
     pub(super) fn version(&self, package: &str) -> Result<Option<String>> {
-        let mut show = Command::new("apt-cache");
-        show.env("APT_CONFIG", &self.config)
-            .env("LC_ALL", "C")
-            .args(["policy", package]);
+        let mut show = self.apt("apt-cache");
+        show.args(["policy", package]);
         let text = process::succeed(&mut show, COMMAND_TIMEOUT)?;
         let candidate = text
             .lines()
@@ -111,8 +121,7 @@ impl Archive {
     /// Returns the first package that another depends on, in the current lists.
     pub(super) fn dependency(&self, package: &str) -> Result<String> {
         self.read_lists()?;
-        let mut depends = Command::new("apt-cache");
-        depends.env("APT_CONFIG", &self.config).env("LC_ALL", "C");
+        let mut depends = self.apt("apt-cache");
         depends.args(["depends", "--important", package]);
         let text = process::succeed(&mut depends, COMMAND_TIMEOUT)?;
         let mut names = text
@@ -131,7 +140,7 @@ impl Archive {
         }
         fs::create_dir_all(&debs).context("cannot create the download directory")?;
         let fetch = || {
-            let mut download = apt_get(Some(&self.config));
+            let mut download = self.apt("apt-get");
             process::succeed(
                 download
                     .args(["download", "-q"])
@@ -184,4 +193,25 @@ fn codename() -> Result<String> {
     codename
         .map(|name| name.trim_matches('"').to_owned())
         .context("/etc/os-release names no release")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_does_not_see_installed_packages() {
+        if !Path::new("/usr/bin/apt-cache").exists() {
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        for part in ["sources", "lists", "cache", "none"] {
+            fs::create_dir(dir.path().join(part)).unwrap();
+        }
+        let empty = Archive {
+            suite: "empty",
+            dir: dir.path().to_owned(),
+        };
+        assert_eq!(empty.version("apt").unwrap(), None);
+    }
 }

@@ -1,7 +1,7 @@
 //! Provides the engines, the stock CLI and the image.
 //!
-//! If this machine has a recent engine, that one is used. Otherwise the packages are unpacked, not installed, below the
-//! lab directory. This happens once per machine; other processes wait meanwhile. Only `iproute2`, `iptables`, `procps`,
+//! The packages are unpacked, not installed, below the lab directory, also if the machine has an engine of its own.
+//! This happens once per machine; other processes wait meanwhile. Only `iproute2`, `iptables`, `procps`,
 //! `libfaketime`, Chromium and, for clients in other languages, `python3-venv`, `nodejs` and `npm` are installed.
 //!
 //! **Invariant**: a directory with its final name is complete; an incomplete directory has another name.
@@ -74,7 +74,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Returns the root directory; `/` for the machine's own programs.
+    /// Returns the root directory.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
@@ -453,12 +453,6 @@ fn client(
 const INSTALLED: &str = "installed";
 
 fn prepare(version: EngineVersion) -> Result<Engine> {
-    if version == EngineVersion::Current
-        && let Some(engine) = of_this_machine()
-    {
-        locked(install_tools)?;
-        return Ok(engine);
-    }
     let root = lab_dir().join("engines").join(match version {
         EngineVersion::Current => "current",
         EngineVersion::Old => "old",
@@ -512,29 +506,9 @@ pub(crate) fn lock(name: &str) -> Result<Lock> {
     Ok(Lock(file))
 }
 
-fn of_this_machine() -> Option<Engine> {
-    let engine = Engine { root: "/".into() };
-    let version = |program: &str, arguments: &[&str]| {
-        process::succeed(
-            Command::new(engine.program(program).ok()?).args(arguments),
-            COMMAND_TIMEOUT,
-        )
-        .ok()
-    };
-    let recent = |text: String| major(&text).is_some_and(|major| major >= RECENT_MAJOR);
-    let complete = recent(version("dockerd", &["--version"])?)
-        && recent(version("docker", &["--version"])?)
-        && version("docker", &["compose", "version"]).is_some()
-        && version("docker", &["buildx", "version"]).is_some()
-        && version("containerd", &["--version"]).is_some()
-        && version("runc", &["--version"]).is_some();
-    complete.then_some(engine)
-}
-
-/// Returns the major version in `Docker version 28.5.2+dfsg4, build …`: 28.
-fn major(text: &str) -> Option<u32> {
-    let (_, rest) = text.split_once("version ")?;
-    rest.split('.').next()?.parse().ok()
+/// Returns the major version of a package: 28 for `28.5.2+dfsg4-1`.
+fn major(version: &str) -> Option<u32> {
+    version.split('.').next()?.parse().ok()
 }
 
 fn print_line(line: &str) {
@@ -549,6 +523,7 @@ fn install_tools() -> Result<()> {
         ("ip", "iproute2"),
         ("iptables", "iptables"),
         ("ps", "procps"),
+        ("mkfs.ext4", "e2fsprogs"),
     ];
     let missing: Vec<&str> = tools
         .into_iter()
@@ -575,10 +550,7 @@ fn unpack_current(root: &Path) -> Result<()> {
             }
         };
         match archive.version("docker.io")? {
-            Some(version)
-                if major(&format!("version {version}"))
-                    .is_some_and(|major| major >= RECENT_MAJOR) =>
-            {
+            Some(version) if major(&version).is_some_and(|major| major >= RECENT_MAJOR) => {
                 print_line(&format!(
                     "fetching docker {version}, compose and buildx (about 90 MB)"
                 ));
@@ -603,7 +575,7 @@ fn unpack_current(root: &Path) -> Result<()> {
         }
     }
     bail!(
-        "no suite has docker.io {RECENT_MAJOR} ({}); install a recent dockerd, docker, compose and buildx",
+        "no suite has docker.io {RECENT_MAJOR} ({})",
         refusals.join("; ")
     )
 }
@@ -694,8 +666,8 @@ mod tests {
     use super::major;
 
     #[test]
-    fn a_version_line_gives_its_major_number() {
-        assert_eq!(major("Docker version 28.5.2+dfsg4, build abc"), Some(28));
+    fn a_version_gives_its_major_number() {
+        assert_eq!(major("28.5.2+dfsg4-1"), Some(28));
         assert_eq!(major("docker 28"), None);
     }
 }

@@ -3,6 +3,9 @@ set -eu
 cd "$1"
 mkdir -p image/etc/nginx image/var/lib/nginx image/run
 cp usr/sbin/nginx image/
+if ldd usr/sbin/nginx | grep 'not found' >&2; then
+    exit 1
+fi
 ldd usr/sbin/nginx | grep -o '/[^ ]*' | xargs cp --dereference --parents -t image
 echo root:x:0:0::/: >image/etc/passwd
 echo root:x:0: >image/etc/group

@@ -11,6 +11,9 @@ start() {
         ln -s busybox "$image/bin/$applet"
     done
     LD_LIBRARY_PATH=$(find "$PWD/files" -name '*-linux-gnu*' -type d | paste -sd :) ldd "$@" >libraries
+    if grep 'not found' libraries >&2; then
+        return 1
+    fi
     sed -n 's/.* => \(\/[^ ]*\).*/\1/p' libraries | sort -u | xargs -r cp --dereference -t "$image/usr/lib"
     sed -n 's/^\s\+\(\/[^ ]*\).*/\1/p' libraries | sort -u | xargs -r cp --dereference --parents -t "$image"
 }
