@@ -21,10 +21,6 @@ use crate::{process, wait};
 /// Default timeout for a command.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Variables of the caller that would change the CLI's behaviour.
-const FOREIGN: [&str; 3] = ["DOCKER_", "COMPOSE_", "BUILDX_"];
-const PROXIES: [&str; 4] = ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"];
-
 /// The stock CLI for one endpoint.
 #[derive(Debug, Clone)]
 pub struct Docker {
@@ -153,16 +149,9 @@ impl Docker {
         Ok(command)
     }
 
-    /// Passes the endpoint and the CLI's path to a program, and hides the caller's Docker settings from it.
+    /// Passes the endpoint and the CLI's path to a program, and hides the caller's settings from it.
     pub fn point(&self, program: &mut Command) -> Result<()> {
-        for (name, _) in std::env::vars_os() {
-            let foreign = name
-                .to_str()
-                .is_some_and(|name| FOREIGN.iter().any(|prefix| name.starts_with(prefix)));
-            if foreign || PROXIES.iter().any(|proxy| name == *proxy) {
-                program.env_remove(&name);
-            }
-        }
+        process::hide_settings(program);
         let inherited = std::env::var_os("PATH").unwrap_or_default();
         let dirs = self
             .engine
@@ -192,7 +181,7 @@ impl Docker {
 
     /// Runs `flotilla <line>` in a directory, with this CLI and its endpoint.
     pub fn flotilla_in(&self, dir: &Path, line: &str) -> Result<Output> {
-        let mut command = Command::new(crate::flotilla::binary()?);
+        let mut command = crate::flotilla::command()?;
         self.point(&mut command)?;
         command
             .current_dir(dir)

@@ -121,7 +121,7 @@ impl Cluster {
     }
 
     fn flotilla_command(&self, line: &str) -> Result<Command> {
-        let mut command = Command::new(flotilla::binary()?);
+        let mut command = flotilla::command()?;
         command
             .args(words(line))
             .env("FLOTILLA_HOST", self.manager.unix())

@@ -25,14 +25,14 @@ impl Connect {
     /// Starts it with the configuration directory of `docker`, and waits until it listens. Without arguments, it
     /// connects to the manager of `docker`.
     pub fn start(docker: &Docker, arguments: &[&str]) -> Result<Self> {
-        let mut command = Command::new(flotilla::binary()?);
+        let mut command = flotilla::command()?;
         docker.point(&mut command)?;
         Self::launch(command, docker, arguments)
     }
 
     /// Like [`Self::start`], for a manager that is reached with the lab's ssh client.
     pub fn over_ssh(docker: &Docker, lab: &Lab) -> Result<Self> {
-        let mut command = Command::new(flotilla::binary()?);
+        let mut command = flotilla::command()?;
         docker.point(&mut command)?;
         let path = format!("{}:{}", lab.ssh()?.path().display(), std::env::var("PATH")?);
         command.env("PATH", path);

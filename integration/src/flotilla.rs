@@ -45,6 +45,13 @@ pub fn binary() -> Result<PathBuf> {
         .map_err(|message| anyhow!("the product cannot be built: {message}"))
 }
 
+/// Returns a command that runs [`binary`] without the caller's settings.
+pub fn command() -> Result<Command> {
+    let mut command = Command::new(binary()?);
+    process::hide_settings(&mut command);
+    Ok(command)
+}
+
 fn build() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("FLOTILLA_BIN") {
         return Ok(path.into());
@@ -221,10 +228,7 @@ impl Flotilla {
         let mut words = before.map(PathBuf::from).chain([program]);
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
-        // The manager would warn about these as unknown settings.
-        for own in ["BIN", "BUILD_CACHE", "CLIENTS", "LAB", "LAB_DIR"] {
-            command.env_remove(format!("FLOTILLA_{own}"));
-        }
+        process::hide_settings(&mut command);
         Ok(command)
     }
 

@@ -6,7 +6,6 @@
 //! **Invariant**: network faults do not outlive their test case. A [`Cut`] heals when it is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -185,7 +184,7 @@ impl<'lab> Managers<'lab> {
 
     /// Runs `flotilla <line>` as a client of a manager.
     pub fn flotilla(&self, index: usize, line: &str) -> Result<Output> {
-        let mut command = Command::new(crate::flotilla::binary()?);
+        let mut command = crate::flotilla::command()?;
         command
             .args(words(line))
             .env("FLOTILLA_HOST", self.unix(index));

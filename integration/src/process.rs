@@ -21,6 +21,22 @@ pub(crate) struct Finished {
     pub(crate) took: Duration,
 }
 
+/// Keeps the caller's settings of Docker, Flotilla and proxies from a program. They could change its behaviour, or send
+/// it to a real cluster. Variables that are already set on `command` stay.
+pub(crate) fn hide_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(is_setting) && command.get_envs().all(|(own, _)| own != name) {
+            command.env_remove(name);
+        }
+    }
+}
+
+fn is_setting(variable: &str) -> bool {
+    let prefixes = ["DOCKER_", "COMPOSE_", "BUILDX_", "BUILDKIT_", "FLOTILLA_"];
+    prefixes.iter().any(|prefix| variable.starts_with(prefix))
+        || variable.to_ascii_uppercase().ends_with("_PROXY")
+}
+
 /// Runs a command in its own process group, and kills the whole group after `limit`.
 pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Result<Finished> {
     let name = format!("`{}`", describe(command));

@@ -149,7 +149,8 @@ impl S3 {
 
 fn with_credentials(program: &Path) -> Command {
     let mut command = Command::new(program);
-    command.env("NO_PROXY", "*").envs([
+    process::hide_settings(&mut command);
+    command.envs([
         ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
         ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
         ("RESTIC_PASSWORD", PASSWORD),

@@ -1,6 +1,5 @@
 //! Hosts as clouds and administrators set them up: with firewalls, NAT, and limits on ssh.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -37,7 +36,7 @@ pub(crate) fn suite() -> Suite {
 }
 
 fn doctor(lab: &Lab) -> Result<Output> {
-    let mut doctor = Command::new(flotilla::binary()?);
+    let mut doctor = flotilla::command()?;
     doctor.arg("doctor").args(lab.hosts().iter().map(Host::tcp));
     lab.host(0).client().finish(&mut doctor, b"")
 }

@@ -1,7 +1,6 @@
 //! The stock CLI through the context of `flotilla connect`.
 
 use std::fs;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::cluster::Cluster;
@@ -64,13 +63,8 @@ fn contexts(lab: &Lab) -> Result<()> {
     let docker = cluster.docker();
     let manager = cluster.manager.unix();
     let refuses = |arguments: &[&str], expected| {
-        let mut command = Command::new(flotilla::binary()?);
-        docker.point(
-            command
-                .env_remove("FLOTILLA_HOST")
-                .arg("connect")
-                .args(arguments),
-        )?;
+        let mut command = flotilla::command()?;
+        docker.point(command.arg("connect").args(arguments))?;
         contains(&docker.finish(&mut command, b"")?.error_text()?, expected)
     };
     cluster.ok(&format!("context create pool --docker host={manager}"))?;

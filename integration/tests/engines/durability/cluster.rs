@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::{Docker, Output};
@@ -196,7 +195,7 @@ impl Client {
 
     /// Runs `flotilla <line>`, which must end in time.
     pub(super) fn try_flotilla(&self, line: &str) -> Result<Output> {
-        let mut command = Command::new(flotilla::binary()?);
+        let mut command = flotilla::command()?;
         command
             .args(line.split(' '))
             .env("FLOTILLA_HOST", self.0.endpoint());

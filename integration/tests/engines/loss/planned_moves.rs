@@ -1,7 +1,6 @@
 //! Planned operations: maintenance, drains, node removal and rebalancing.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -171,7 +170,7 @@ pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
 /// Runs `flotilla` and sends Ctrl-C once it has printed `after`.
 fn interrupt(cluster: &Cluster, arguments: &[&str], after: &str) -> Result<()> {
     let output = tempfile::NamedTempFile::new()?;
-    let mut command = Command::new(flotilla::binary()?);
+    let mut command = flotilla::command()?;
     command
         .args(arguments)
         .env("FLOTILLA_HOST", cluster.manager.unix());

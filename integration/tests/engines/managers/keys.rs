@@ -185,7 +185,7 @@ async fn record_without_fingerprint(data: &Path, client: &str) -> Result<()> {
 
 /// Runs `flotilla <line>`.
 pub(crate) fn command(manager: &Flotilla, line: &str) -> Result<Output> {
-    let mut command = std::process::Command::new(integration::flotilla::binary()?);
+    let mut command = integration::flotilla::command()?;
     command
         .args(line.split(' '))
         .env("FLOTILLA_HOST", manager.unix());

@@ -129,7 +129,7 @@ fn restores_the_cluster(cluster: &Cluster, server: &S3) -> Result<()> {
     })?;
     server.restic("restore latest --path /cluster --target out --no-lock")?;
     let manager = Flotilla::prepared(&[], &[])?;
-    let mut restore = Command::new(flotilla::binary()?);
+    let mut restore = flotilla::command()?;
     restore
         .arg("restore")
         .arg(server.dir().join("out/cluster/state"));

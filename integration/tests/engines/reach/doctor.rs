@@ -125,7 +125,7 @@ pub(crate) fn broken_connection(lab: &Lab) -> Result<()> {
 
 fn doctor(lab: &Lab) -> Result<Command> {
     let path = format!("{}:{}", lab.ssh()?.path().display(), std::env::var("PATH")?);
-    let mut command = Command::new(flotilla::binary()?);
+    let mut command = flotilla::command()?;
     command.arg("doctor").env("PATH", path);
     Ok(command)
 }

@@ -408,7 +408,7 @@ fn by_context(lab: &Lab) -> Result<()> {
             line,
         )
     };
-    let flotilla = |line: &str| run(Command::new(flotilla::binary()?), line);
+    let flotilla = |line: &str| run(flotilla::command()?, line);
     // The path of the directory as the host sees it.
     let address = format!("{}/run/lab/host/pool.sock", host.ssh());
     docker(&format!("context create pool --docker host={address}"))?.ok()?;
@@ -620,7 +620,7 @@ fn bad_files(lab: &Lab) -> Result<()> {
 
 /// Runs `flotilla <line>` at a manager.
 fn flotilla(manager: &Flotilla, line: &[&str]) -> Result<String> {
-    let mut command = Command::new(flotilla::binary()?);
+    let mut command = flotilla::command()?;
     command.args(line).env("FLOTILLA_HOST", manager.unix());
     manager.docker()?.finish(&mut command, b"")?.ok()
 }

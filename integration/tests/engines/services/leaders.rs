@@ -116,7 +116,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn client(&self, manager: usize) -> Result<Command> {
-        let mut command = Command::new(integration::flotilla::binary()?);
+        let mut command = integration::flotilla::command()?;
         command.env("FLOTILLA_HOST", self.managers.unix(manager));
         Ok(command)
     }
