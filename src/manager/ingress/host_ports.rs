@@ -115,7 +115,6 @@ impl IngressServer {
             Some(body.collect().await.ok()?.to_bytes())
         };
         let response = tokio::time::timeout(REQUEST_TIMEOUT, fetch).await.ok()??;
-        // Older managers return an error.
         Some((manager, serde_json::from_slice(&response).ok()?))
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use flotilla_model::{Endpoint, ManagerId, Node, NodeName};
 use flotilla_runtime::clock;
 use flotilla_runtime::fd_budget::run_unauthenticated;
+use flotilla_state::BASE_LEVEL;
 use raft_store::{Change, ChangeError, MemberId, ProposeError, Refusal};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
@@ -63,7 +64,7 @@ impl Managers {
     }
 
     async fn handle_join(&self, request: JoinRequest) -> JoinResponse {
-        if request.level < self.store.view().feature_level() {
+        if request.level < self.store.view().feature_level().max(BASE_LEVEL) {
             return JoinResponse::Refused(format!(
                 "it does not support this cluster's feature level: install version {} or a newer one there",
                 env!("CARGO_PKG_VERSION")

@@ -11,21 +11,20 @@ use serde::{Deserialize, Serialize};
 /// A manager's member context.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Contact {
-    /// The format: 2 with a build, and otherwise 1. A manager that is rolled back to 0.3.0 does not read the build. It
-    /// notices the other format, and replaces its contact.
+    /// The format. Version 0.4.0 requires this field.
     version: u32,
     /// Its advertised `HOST:PORT`.
     pub(super) address: String,
     /// The highest feature level that it supports.
     #[serde(default = "first_level")]
     pub(super) level: u32,
-    /// The program that it runs. Leaders before version 0.4.0 do not store this.
+    /// The program that it runs. Stored contacts may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) build: Option<Build>,
 }
 
-/// Returns the default level for managers that report none.
-pub(super) fn first_level() -> u32 {
+/// Returns the level of a stored contact that has none.
+fn first_level() -> u32 {
     1
 }
 
@@ -38,7 +37,7 @@ impl Contact {
     /// Creates the contact that another manager has reported.
     pub(super) fn of(address: &str, level: u32, build: Option<Build>) -> Self {
         Self {
-            version: if build.is_some() { 2 } else { 1 },
+            version: 2,
             address: address.to_owned(),
             level,
             build,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
@@ -17,6 +18,9 @@ use crate::purpose::Purpose;
 use crate::stream::enable_keepalive;
 use crate::{Managers, link_thread};
 
+/// How long the connection of a manager that is too old stays open. It dials again as soon as that closes.
+const OUTDATED_DELAY: Duration = Duration::from_secs(5);
+
 /// An inbound connection from a peer or a joining manager.
 pub enum InboundPeer {
     /// Raft messages.
@@ -25,6 +29,8 @@ pub enum InboundPeer {
     Api(Connection, ManagerId),
     /// Raft messages with a retired key. The only response is a notice of the removal.
     Removed(Connection, ManagerId),
+    /// Raft messages from a manager that is too old. They are not read.
+    Outdated(Connection),
     /// A join request.
     Join(Connection),
     /// A request during a key rotation.
@@ -60,6 +66,10 @@ impl Managers {
                 };
             }
             if purpose == Purpose::Log {
+                let protocol = stream.get_ref().1.alpn_protocol();
+                if (self.links.guard().check(&self.store, member, protocol)).is_err() {
+                    return Ok(InboundPeer::Outdated(Box::new(stream)));
+                }
                 link_thread::adopt(stream.get_mut().0)?;
                 // Accept removed members too, so that the store can notify them of their removal.
                 return Ok(InboundPeer::Log(Box::new(stream), member));
@@ -90,6 +100,12 @@ impl Managers {
                 let store = self.store.clone();
                 let receiving = links.receive(stream, member, store, true);
                 spawn_detached(tracing::info_span!("removed manager", %member), receiving);
+            }
+            InboundPeer::Outdated(stream) => {
+                spawn_detached(tracing::info_span!("outdated manager"), async move {
+                    tokio::time::sleep(OUTDATED_DELAY).await;
+                    drop(stream);
+                });
             }
             InboundPeer::Keys(stream) => {
                 let managers = Arc::clone(self);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ManagerId;
-use flotilla_state::FEATURE_LEVEL;
+use flotilla_state::{BASE_LEVEL, FEATURE_LEVEL};
 use futures_util::future::BoxFuture;
 use rustls::CertificateError;
 use tokio_rustls::TlsConnector;
@@ -22,6 +22,7 @@ use crate::storage::data_dir::{self, DataDir};
 use crate::stream::{connect_tcp, with_timeout};
 use crate::token::Token;
 use crate::trust::{issuer_of, join_client_config, server_name};
+use crate::upgrade::MixedCluster;
 use crate::wire::{self, JoinRequest, JoinResponse};
 
 /// Timeout for a response. It allows for the server to connect back and to commit.
@@ -67,6 +68,9 @@ pub enum Error {
     /// The cluster rejected the request.
     #[error("the cluster rejected this manager: {0}")]
     Refused(String),
+    /// The cluster is too old for this manager.
+    #[error(transparent)]
+    Mixed(#[from] MixedCluster),
     /// Engines of the cluster cannot be reached.
     #[error(
         "this machine cannot reach all engines of the cluster, and each manager has to: {0}. `--force` joins \
@@ -96,25 +100,34 @@ pub fn prepare<'a>(
             return Err(directory.wrong_cluster_error(cluster).into());
         }
         tracing::info!(address = invitation.address, "joining a cluster");
-        let request = JoinRequest {
-            secret: invitation.token.secret,
-            address: own_address.to_owned(),
-            level: FEATURE_LEVEL,
-            build: None,
-            add: None,
+        let request = |level| {
+            let request = JoinRequest {
+                secret: invitation.token.secret,
+                address: own_address.to_owned(),
+                level,
+                build: None,
+                add: None,
+            };
+            send_with_retry(&invitation.address, invitation.token, request)
         };
-        match send_with_retry(&invitation.address, invitation.token, request).await? {
+        // No response has the cluster's level, but each cluster rejects a manager below it.
+        match request(BASE_LEVEL - 1).await {
+            Ok(_) => return Err(MixedCluster(invitation.address.clone()).into()),
+            Err(Error::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+        match request(FEATURE_LEVEL).await? {
             JoinResponse::Cluster {
                 cluster,
-                key,
-                keyring,
+                keyring: Some(keyring),
                 engines,
+                ..
             } => {
                 let missed = unreachable(engines).await;
                 if !missed.is_empty() && !invitation.force {
                     return Err(Error::Engines(missed.join("; ")));
                 }
-                Ok(directory.join(cluster, &keyring.unwrap_or_else(|| key.into()))?)
+                Ok(directory.join(cluster, &keyring)?)
             }
             _ => Err(unexpected()),
         }

@@ -80,8 +80,7 @@ impl Keys {
         !self.trusted.lock().pending.is_empty()
     }
 
-    /// Returns the key that a peer has chosen, or else the current one, and true if it is retired. An older version names
-    /// no key, and has the first.
+    /// Returns the key that a peer has chosen, or else the current one, and true if it is retired.
     pub(crate) fn chosen_by(
         &self,
         hello: &ClientHello<'_>,
@@ -94,8 +93,7 @@ impl Keys {
         } = self.trusted.lock().clone();
         let offered: Vec<_> = hello.alpn().into_iter().flatten().collect();
         let is_named = |trust: &&Arc<Trust>| offered.contains(&trust.protocol().as_slice());
-        let first = retired.first().filter(|_| offered.len() == 1);
-        match retired.iter().find(is_named).or(first) {
+        match retired.iter().find(is_named) {
             Some(trust) if purpose == Purpose::Log => (Arc::clone(trust), true),
             _ => (
                 pending.iter().find(is_named).map_or(current, Arc::clone),

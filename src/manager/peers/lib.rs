@@ -11,6 +11,7 @@
 //! | `token`, `join`, `fingerprint_verifier`, `admission`, `wire` | the join protocol |
 //! | `engine_check` | checking that a joining manager reaches the engines |
 //! | `startup` | waiting for the cluster state |
+//! | `upgrade` | raising an old log, and keeping managers of old versions out |
 //! | `membership_plan`, `membership_loop` | promoting learners and updating addresses |
 //! | `members` | listing and removing managers |
 //! | [`storage`] | the data directory, backups and disaster recovery |
@@ -41,6 +42,7 @@ mod stream;
 mod tests;
 mod token;
 mod trust;
+mod upgrade;
 mod wire;
 
 use std::io;
@@ -61,6 +63,7 @@ pub use purpose::Purpose;
 pub use rotation::PendingKey;
 pub use token::{BadToken, Token};
 pub use trust::Trust;
+pub use upgrade::MixedCluster;
 
 use flotilla_model::ManagerId;
 use flotilla_model::admin_api::Build;
@@ -127,6 +130,7 @@ impl Managers {
             membership: Mutex::default(),
             key_stored: Notify::new(),
         });
+        links.guard().begin(&store.view());
         link_thread::start();
         spawn_detached(tracing::info_span!("links"), links.follow(store));
         let reconciler = Arc::clone(&managers);

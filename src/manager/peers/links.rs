@@ -26,6 +26,7 @@ use crate::link_thread::{self, Watchdog};
 use crate::outbox::{Outbox, Outgoing, outbox};
 use crate::purpose::Purpose;
 use crate::stream::with_timeout;
+use crate::upgrade::Guard;
 
 /// The reconnect delay.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -45,6 +46,7 @@ pub struct Links(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     keys: Keys,
+    guard: Guard,
     /// Outbound connections.
     links: Mutex<BTreeMap<ManagerId, Link>>,
     /// Inbound connections.
@@ -86,6 +88,7 @@ impl Links {
     pub(crate) fn new(keys: Keys) -> Self {
         Self(Arc::new(Shared {
             keys,
+            guard: Guard::default(),
             links: Mutex::default(),
             inbound: Mutex::default(),
             watchdog: Watchdog::new(),
@@ -95,6 +98,11 @@ impl Links {
     /// Returns the keys of the cluster's managers.
     pub(super) fn keys(&self) -> &Keys {
         &self.0.keys
+    }
+
+    /// Returns the guard against managers of old versions.
+    pub(super) fn guard(&self) -> &Guard {
+        &self.0.guard
     }
 
     /// Returns the transport for the Raft store.
@@ -123,6 +131,15 @@ impl Links {
         let links = self.0.links.lock();
         let link = links.get(&member);
         link.is_some_and(|link| link.state.phase.load(Ordering::Acquire) == UP)
+    }
+
+    /// Returns true if the first attempt to connect to each other member has ended.
+    pub(super) fn has_tried_all(&self, status: &Status) -> bool {
+        let links = self.0.links.lock();
+        addresses(status).keys().all(|member| {
+            let link = links.get(member);
+            link.is_some_and(|link| link.state.phase.load(Ordering::Acquire) != DIALLING)
+        })
     }
 
     /// Keeps a link to each other member, until the store ends.
@@ -176,15 +193,21 @@ impl Links {
         store: Store<Cluster>,
     ) {
         let mut backoff = BACKOFF.initial;
-        let mut was_logged = false;
+        // Whether the failure that was logged last was the guard's refusal.
+        let mut logged = None;
         while !outgoing.is_closed() {
             let connected = self.keys().connect(member, &address, Purpose::Log).await;
+            let connected = connected.and_then(|stream| {
+                let protocol = stream.get_ref().1.alpn_protocol();
+                self.guard().check(&store, member, protocol)?;
+                Ok(stream)
+            });
             let error = match connected {
                 Ok(stream) => {
                     state.phase.store(UP, Ordering::Release);
                     tracing::info!("connected to another manager");
                     backoff = BACKOFF.initial;
-                    was_logged = false;
+                    logged = None;
                     self.exchange(stream, member, &mut outgoing, &store, |_| true)
                         .await
                 }
@@ -196,7 +219,8 @@ impl Links {
             if outgoing.is_closed() {
                 return;
             }
-            if !std::mem::replace(&mut was_logged, true) {
+            let is_refused = error.kind() == io::ErrorKind::Unsupported;
+            if logged.replace(is_refused) != Some(is_refused) {
                 tracing::warn!(%error, "another manager is not connected");
             }
             // An inbound connection from the peer ends the backoff early.

@@ -108,9 +108,6 @@ pub enum Error {
     /// The leader could not apply the latest commits.
     #[error("the leader is not ready ({0}): try again")]
     Behind(String),
-    /// Not all managers can rotate keys.
-    #[error("a manager runs an older version: upgrade it first (`flotilla manager ls` shows it)")]
-    TooOld,
     /// Not all managers have stored a new key.
     #[error(
         "the keys are unchanged, because every manager must get the new ones: {}. Start it, or remove it with \

@@ -35,18 +35,13 @@ impl Managers {
         let mut ended = std::pin::pin!(self.store.ended());
         let mut last_problem = String::new();
         let own = self.contact();
-        let mut reported_in = None;
         loop {
             let now = status.borrow_and_update();
             let work = async {
-                match next_action(&now, own.as_ref(), reported_in) {
+                match next_action(&now, own.as_ref()) {
                     Action::Nothing => Ok(false),
                     Action::Change(changes) => self.change(changes).await,
-                    Action::NotifyLeader => {
-                        self.notify_leader().await?;
-                        reported_in = Some(now.term);
-                        Ok(true)
-                    }
+                    Action::NotifyLeader => self.notify_leader().await.map(|()| true),
                 }
             };
             let done = tokio::select! {

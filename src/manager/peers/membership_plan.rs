@@ -17,25 +17,16 @@ pub(super) enum Action {
     NotifyLeader,
 }
 
-/// Returns the next step. `own` is this manager's contact, and `reported_in` is the last term whose leader accepted it.
-pub(super) fn next_action(
-    status: &Status,
-    own: Option<&Contact>,
-    reported_in: Option<u64>,
-) -> Action {
+/// Returns the next step. `own` is this manager's contact.
+pub(super) fn next_action(status: &Status, own: Option<&Contact>) -> Action {
     let Some(me) = status.members.get(&status.member) else {
         return Action::Nothing;
     };
     let known = Contact::read(&me.context);
     let update = own.filter(|own| known.as_ref() != Some(own));
     if !status.is_leader() {
-        // A leader before version 0.4.0 accepts the contact without its build, however often it is sent.
-        let is_futile = |own: &Contact| {
-            reported_in == Some(status.term)
-                && known == Some(Contact::of(&own.address, own.level, None))
-        };
         return match (status.leader, update) {
-            (Some(_), Some(own)) if !is_futile(own) => Action::NotifyLeader,
+            (Some(_), Some(_)) => Action::NotifyLeader,
             _ => Action::Nothing,
         };
     }
@@ -101,7 +92,7 @@ mod tests {
     fn promotes_learners_and_updates_contacts() {
         let check = |text: &str, address: &str, expected: &str| {
             let own = (!address.is_empty()).then(|| contact(address));
-            let actual = match next_action(&status(text), own.as_ref(), None) {
+            let actual = match next_action(&status(text), own.as_ref()) {
                 Action::Nothing => String::new(),
                 Action::NotifyLeader => "tell".to_owned(),
                 Action::Change(changes) => {
@@ -132,22 +123,8 @@ mod tests {
             me.context = Contact::of("a:1", 0, None).write();
         }
         assert!(matches!(
-            next_action(&older, Some(&contact("a:1")), None),
+            next_action(&older, Some(&contact("a:1"))),
             Action::Change(_)
         ));
-    }
-
-    #[test]
-    fn a_leader_that_drops_the_build_is_notified_once() {
-        let own = contact("a:1");
-        let mut status = status("v1@a:1 *v2@b:1");
-        let me = status.members.get_mut(&status.member).expect("a member");
-        me.context = Contact::of("a:1", own.level, None).write();
-        let next = |own, reported_in| next_action(&status, Some(own), reported_in);
-        assert_eq!(next(&own, None), Action::NotifyLeader);
-        assert_eq!(next(&own, Some(status.term)), Action::Nothing);
-        assert_eq!(next(&own, Some(status.term - 1)), Action::NotifyLeader);
-        let moved = contact("c:1");
-        assert_eq!(next(&moved, Some(status.term)), Action::NotifyLeader);
     }
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use flotilla_model::Digest;
 use flotilla_model::keyring::{Key, Keyring};
 use flotilla_runtime::clock;
-use flotilla_state::KEY_ROTATION;
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -50,9 +49,6 @@ impl Managers {
         Box::pin(async move {
             let membership = self.lock_membership().await?;
             let cluster = self.store.view();
-            if cluster.feature_level() < KEY_ROTATION {
-                return Err(Error::TooOld);
-            }
             let generation = cluster.key_rotations().len() + 1;
             let key = clock::random_bytes();
             let current = Keyring::id_of(self.links.keys().seal().keyring().current());

@@ -8,9 +8,7 @@ use crate::storage::recovery::restore;
 
 async fn three() -> [Machine; 3] {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
-    let level = flotilla_state::FEATURE_LEVEL;
-    commit(&[&first], Command::RaiseFeatureLevel { level }).await;
+    found(&first).await;
     let second = Machine::start(directory(), Some(first.invitation())).await;
     let third = Machine::start(directory(), Some(first.invitation())).await;
     until("three voters", || {

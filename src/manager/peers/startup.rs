@@ -23,6 +23,7 @@ use crate::Managers;
 use crate::join::{self, JoinOptions, request_membership};
 use crate::purpose::Purpose;
 use crate::stream::with_timeout;
+use crate::upgrade::MixedCluster;
 
 /// Delay before logging that there is no quorum.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
@@ -43,6 +44,9 @@ pub enum Error {
     /// Joining failed.
     #[error(transparent)]
     Join(#[from] join::Error),
+    /// Another manager is too old for a rolling upgrade.
+    #[error(transparent)]
+    Mixed(#[from] MixedCluster),
     /// The manager is not a member and has no join token.
     #[error(
         "this manager has not joined its cluster yet: start it with the --join and --token that `flotilla \
@@ -85,7 +89,8 @@ fn is_ready(status: &Status, has_state: bool) -> bool {
 }
 
 impl Managers {
-    /// Waits until this manager has the cluster state, accepting peers on `listeners` meanwhile.
+    /// Waits until this manager has the cluster state, at no less than the base feature level. Accepts peers on
+    /// `listeners` meanwhile.
     pub fn ready<'a>(
         self: &'a Arc<Self>,
         listeners: &'a [&'a TcpListener],
@@ -102,6 +107,7 @@ impl Managers {
                 if self.leads() {
                     self.catch_up().await;
                 }
+                self.upgrade_log().await
             };
             let receiving = async {
                 join_all(listeners.iter().map(|listener| self.accept_peers(listener))).await;
@@ -109,7 +115,7 @@ impl Managers {
             };
             tokio::select! {
                 biased;
-                () = ready => Ok(()),
+                upgraded = ready => Ok(upgraded?),
                 why = self.store.ended() => Err(why.into()),
                 error = self.enter(invitation) => Err(error),
                 error = receiving => Err(error),

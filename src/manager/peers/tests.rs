@@ -2,6 +2,8 @@
 
 #[path = "rotation_tests.rs"]
 mod rotation;
+#[path = "upgrade_tests.rs"]
+mod upgrade;
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,6 +40,15 @@ async fn listen() -> (TcpListener, String) {
 impl Machine {
     /// Starts a manager as `serve` does, without the client API.
     async fn start(directory: TempDir, invitation: Option<JoinOptions>) -> Self {
+        let (machine, ready) = Self::try_start(directory, invitation).await;
+        ready.expect("ready");
+        machine
+    }
+
+    async fn try_start(
+        directory: TempDir,
+        invitation: Option<JoinOptions>,
+    ) -> (Self, Result<(), ReadyError>) {
         let (listener, address) = listen().await;
         let locked = DataDir::lock(directory.path()).expect("locked");
         if let Some(invitation) = &invitation {
@@ -48,7 +59,6 @@ impl Machine {
         let managers =
             Managers::start(data.links, data.store, Some(address.clone()), Build::at(""));
         let ready = managers.ready(&[&listener], invitation.as_ref()).await;
-        ready.expect("ready");
         let accepting = Arc::clone(&managers);
         spawn_detached(tracing::Span::none(), async move {
             tokio::select! {
@@ -56,12 +66,13 @@ impl Machine {
                 _ = accepting.store.ended() => {}
             }
         });
-        Self {
+        let machine = Self {
             directory,
             data: Some(data.lock),
             managers,
             address,
-        }
+        };
+        (machine, ready)
     }
 
     fn invitation(&self) -> JoinOptions {
@@ -115,14 +126,21 @@ async fn commit(machines: &[&Machine], command: Command) {
     }
 }
 
-fn founding(machine: &Machine) -> Command {
-    Command::InitCluster {
+/// Creates a cluster at this feature level.
+async fn found_at(machine: &Machine, level: u32) {
+    let init = Command::InitCluster {
         cluster: machine.managers.trust().cluster(),
         settings: Settings {
             name: "test".to_owned(),
             policy: flotilla_model::Policy::default(),
         },
-    }
+    };
+    commit(&[machine], init).await;
+    commit(&[machine], Command::RaiseFeatureLevel { level }).await;
+}
+
+async fn found(machine: &Machine) {
+    found_at(machine, flotilla_state::FEATURE_LEVEL).await;
 }
 
 fn votes(machine: &Machine) -> usize {
@@ -133,7 +151,7 @@ fn votes(machine: &Machine) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_managers_replicate_and_survive_one_failure() {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
+    found(&first).await;
     let second = Machine::start(directory(), Some(first.invitation())).await;
     until("the second one is known", || {
         first.managers.list().len() == 2
@@ -175,7 +193,7 @@ async fn three_managers_replicate_and_survive_one_failure() {
 #[tokio::test]
 async fn a_leader_outlasts_a_busy_runtime_but_not_one_that_hangs() {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
+    found(&first).await;
     let second = Machine::start(directory(), Some(first.invitation())).await;
     let third = Machine::start(directory(), Some(first.invitation())).await;
     until("all vote", || votes(&third) == 3).await;
@@ -224,7 +242,7 @@ async fn a_leader_outlasts_a_busy_runtime_but_not_one_that_hangs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_join_resumes_with_the_same_id() {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
+    found(&first).await;
     let directory = directory();
     let invitation = first.invitation();
     let locked = DataDir::lock(directory.path()).expect("locked");
@@ -243,7 +261,7 @@ async fn interrupted_join_resumes_with_the_same_id() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_was_removed_ends() {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
+    found(&first).await;
     let second = Machine::start(directory(), Some(first.invitation())).await;
     until("it is reached", || {
         first.managers.list().iter().all(|it| it.reachable)
@@ -274,7 +292,7 @@ async fn join_error(directory: &Path, invitation: &JoinOptions, own: &str) -> St
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_joins_report_the_reason() {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
+    found(&first).await;
     let (_listener, own) = listen().await;
     let empty = directory();
     let good = first.invitation();
@@ -294,7 +312,7 @@ async fn rejected_joins_report_the_reason() {
     check(&good, &own, "not valid any more").await;
     // A directory with a cluster of its own does not join another one.
     let second = Machine::start(directory(), None).await;
-    commit(&[&second], founding(&second)).await;
+    found(&second).await;
     let kept = second.stop().await;
     let actual = join_error(kept.path(), &good, &own).await;
     assert!(actual.contains("--join is for another one"), "{actual}");
@@ -329,7 +347,7 @@ async fn peer_connections_require_mutual_authentication() {
 #[tokio::test]
 async fn requests_go_from_one_manager_to_another() {
     let first = Machine::start(directory(), None).await;
-    commit(&[&first], founding(&first)).await;
+    found(&first).await;
     let second = Machine::start(directory(), Some(first.invitation())).await;
     // A stand-in for the proxy responds with the caller's ID.
     let (listener, address) = listen().await;

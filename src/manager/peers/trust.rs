@@ -85,7 +85,7 @@ impl Trust {
         self.member
     }
 
-    /// Returns the name of this key, which a client offers as a second ALPN protocol.
+    /// Returns the name of this key, which a client offers as a further ALPN protocol.
     pub(super) fn protocol(&self) -> Vec<u8> {
         let issuer = u128::from_be_bytes(fingerprint(self.issuer.key().der_bytes()));
         format!("flotilla-key/{issuer:032x}").into_bytes()
@@ -132,7 +132,7 @@ impl Trust {
         };
         let mut config =
             config.with_single_cert(self.certificates(now)?, self.own_private_key())?;
-        config.alpn_protocols = vec![purpose.protocol().to_vec()];
+        config.alpn_protocols = purpose.alpn();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -206,7 +206,7 @@ pub(super) fn join_client_config(
 }
 
 fn finish(mut config: ClientConfig, purpose: Purpose) -> ClientConfig {
-    config.alpn_protocols = vec![purpose.protocol().to_vec()];
+    config.alpn_protocols = purpose.alpn();
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
     config

@@ -13,7 +13,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::contact::first_level;
 use crate::token::PART_BYTES;
 
 /// Size limit of a request, which is read before authentication.
@@ -29,10 +28,8 @@ pub(super) struct JoinRequest {
     /// Its advertised `HOST:PORT`.
     pub(super) address: String,
     /// The highest feature level that it supports.
-    #[serde(default = "first_level")]
     pub(super) level: u32,
     /// The program that it runs.
-    #[serde(default)]
     pub(super) build: Option<Build>,
     /// The member to add, or `None` to fetch the cluster's credentials.
     pub(super) add: Option<ManagerId>,
@@ -45,10 +42,9 @@ pub(super) enum JoinResponse {
     Cluster {
         /// The cluster's ID.
         cluster: ClusterId,
-        /// Its current key.
+        /// Its current key. Version 0.4.0 requires this field.
         key: [u8; KEY_BYTES],
-        /// All its keys. Older versions have only one.
-        #[serde(default)]
+        /// All its keys. A cluster without them is too old to join.
         keyring: Option<Keyring>,
         /// The names and endpoints of its nodes.
         engines: Vec<(NodeName, String)>,

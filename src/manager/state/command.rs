@@ -829,7 +829,7 @@ pub struct NewCreateSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclusive: Option<RestartPolicy>,
     /// The ports that an adopted container publishes. It gets those that have no other owner. Empty below
-    /// [`OWNERS`](crate::OWNERS).
+    /// feature level 11.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted_ports: Vec<PortClaim>,
     /// The ingress configuration in an adopted container's label.
@@ -895,6 +895,6 @@ pub struct Settings {
     /// The cluster's name.
     pub name: String,
     /// The scheduling and failure-handling settings.
-    #[serde(default)]
+    #[serde(default = "Policy::if_absent")]
     pub policy: Policy,
 }

@@ -15,51 +15,52 @@ pub const FORMAT: u32 = 1;
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
 pub const FEATURE_LEVEL: u32 = 13;
 
+/// The feature level to which every log is raised before a manager works with it: that of version 0.4.0. Lower levels
+/// matter only for replaying old entries.
+pub const BASE_LEVEL: u32 = 13;
+
 /// The feature level that adds sharing of engine TLS files between managers.
-pub const TLS_FILES: u32 = 2;
+pub(crate) const TLS_FILES: u32 = 2;
 
 /// The feature level that adds rescheduling.
-pub const MOVES: u32 = 2;
+pub(crate) const MOVES: u32 = 2;
 
 /// The feature level that adds overlay networks.
-pub const OVERLAYS: u32 = 2;
-
-/// The feature level that adds the replicated node timeout and node loss settings.
-pub const NEWER_SETTINGS: u32 = 2;
+pub(crate) const OVERLAYS: u32 = 2;
 
 /// The feature level that adds services.
-pub const SERVICES: u32 = 2;
+pub(crate) const SERVICES: u32 = 2;
 
 /// The feature level that adds cancellable moves, retention of replaced containers, and endpoint changes.
-pub const SAFE_MOVES: u32 = 3;
+pub(crate) const SAFE_MOVES: u32 = 3;
 /// The feature level that adds files from clients.
-pub const UPLOADS: u32 = 4;
+pub(crate) const UPLOADS: u32 = 4;
 /// The feature level that adds node agents and encrypted networks.
-pub const AGENTS: u32 = 5;
+pub(crate) const AGENTS: u32 = 5;
 /// The feature level that adds backups and standby copies of volumes.
-pub const PROTECTION: u32 = 6;
+pub(crate) const PROTECTION: u32 = 6;
 /// The feature level that adds roles, teams and the audit log.
-pub const ACCESS: u32 = 7;
+pub(crate) const ACCESS: u32 = 7;
 /// The feature level that adds Docker sockets with limited rights.
-pub const SCOPED_SOCKETS: u32 = 8;
+pub(crate) const SCOPED_SOCKETS: u32 = 8;
 /// The feature level that adds key rotation.
-pub const KEY_ROTATION: u32 = 8;
+pub(crate) const KEY_ROTATION: u32 = 8;
 /// The feature level that adds disks, alerts and the stored history.
-pub const MONITORING: u32 = 9;
+pub(crate) const MONITORING: u32 = 9;
 /// The feature level that adds holds on volumes, and moves of the volumes of services.
-pub const VOLUME_RECOVERY: u32 = 10;
+pub(crate) const VOLUME_RECOVERY: u32 = 10;
 /// The feature level at which updates try a new version first, and keep the last good spec.
-pub const SAFE_UPDATES: u32 = 10;
+pub(crate) const SAFE_UPDATES: u32 = 10;
 /// The feature level at which the cluster chooses the host ports of tasks.
-pub const TASK_PORTS: u32 = 10;
+pub(crate) const TASK_PORTS: u32 = 10;
 /// The feature level at which stored times follow a change of the leader's clock.
-pub const TIME_CHANGES: u32 = 10;
+pub(crate) const TIME_CHANGES: u32 = 10;
 /// The feature level that adds the owners of ports, changes of owners, users and the builders of teams.
-pub const OWNERS: u32 = 11;
+pub(crate) const OWNERS: u32 = 11;
 /// The feature level that adds ingress labels on containers, deploys of Compose services, and restarts of unhealthy containers.
-pub const DEPLOYS: u32 = 12;
+pub(crate) const DEPLOYS: u32 = 12;
 /// The feature level that adds revisions, rollouts, pre-deploy commands, uploads for services, and the setting for local edits.
-pub const REVISIONS: u32 = 13;
+pub(crate) const REVISIONS: u32 = 13;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

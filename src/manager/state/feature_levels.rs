@@ -4,8 +4,8 @@ use flotilla_model::Owner;
 use flotilla_protocol::agent;
 
 use crate::{
-    ACCESS, AGENTS, Command, DEPLOYS, KEY_ROTATION, MONITORING, MOVES, NEWER_SETTINGS, OVERLAYS,
-    OWNERS, PROTECTION, REVISIONS, RestartStep, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
+    ACCESS, AGENTS, Command, DEPLOYS, KEY_ROTATION, MONITORING, MOVES, OVERLAYS, OWNERS,
+    PROTECTION, REVISIONS, RestartStep, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES,
     ServiceChange, TASK_PORTS, TIME_CHANGES, TLS_FILES, TaskStep, UPLOADS, VOLUME_RECOVERY,
 };
 
@@ -23,26 +23,15 @@ impl Command {
             | Self::StepHistory { .. }
             | Self::StepRollout { .. }
             | Self::StepPreDeploy { .. } => REVISIONS,
-            Self::SetPolicy(policy)
-                if policy.warns_of_local_edits
-                    || policy.keep_revisions.is_some()
-                    || !policy.create_wait.is_zero() =>
-            {
-                REVISIONS
-            }
             Self::Reserve(new) if new.ingress.is_some() || new.deploy.is_some() => DEPLOYS,
             Self::StepDeploy { .. } | Self::NoticeRollback { .. } => DEPLOYS,
             Self::Restart {
                 step: RestartStep::Unhealthy,
                 ..
             } => DEPLOYS,
-            Self::SetPolicy(policy) if policy.updates_start_first || policy.applies_deploy_keys => {
-                DEPLOYS
-            }
             Self::SetCreateSpec(new) if new.adopted_ingress.is_some() => DEPLOYS,
             Self::SetListeners { .. } | Self::SetUser { .. } => OWNERS,
             Self::StepTeam { step } if step.needs_owners() => OWNERS,
-            Self::SetPolicy(policy) if policy.refuses_unlisted_users => OWNERS,
             Self::ProtectVolume { step, .. } if step.needs_volume_recovery() => VOLUME_RECOVERY,
             Self::LoseVolume { .. }
             | Self::HoldUnknownVolume { .. }
@@ -59,7 +48,6 @@ impl Command {
             }
             Self::SetTime { .. } => TIME_CHANGES,
             Self::StepMonitoring { .. } => MONITORING,
-            Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
             Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,
             Self::RotateKeys(_) | Self::SetFingerprint { .. } => KEY_ROTATION,
             Self::RecordCertificate { access, .. } if access.fingerprint.is_some() => KEY_ROTATION,
@@ -73,14 +61,12 @@ impl Command {
                 ..
             } => PROTECTION,
             Self::SetNodeKeys { .. } => AGENTS,
-            Self::SetPolicy(policy) if policy.has_agent_settings() => AGENTS,
             Self::AddNetwork {
                 overlay: Some(overlay),
                 ..
             } if overlay.is_encrypted => AGENTS,
             Self::StepUpload { .. } | Self::SetWrittenFile { .. } => UPLOADS,
             Self::Reserve(new) if new.if_lost.has_files => UPLOADS,
-            Self::SetPolicy(policy) if policy.has_upload_settings() => UPLOADS,
             Self::ConfirmMove { .. } | Self::CancelMove { .. } | Self::ForgetReplaced { .. } => {
                 SAFE_MOVES
             }
@@ -124,8 +110,6 @@ impl Command {
             }
             | Self::RenumberNetwork { .. } => OVERLAYS,
             Self::JoinNetwork { aliases, .. } if !aliases.is_empty() => OVERLAYS,
-            Self::SetPolicy(policy) if policy.has_rescheduling_settings() => SAFE_MOVES,
-            Self::SetPolicy(policy) if policy.has_newer_settings() => NEWER_SETTINGS,
             _ => 1,
         }
     }

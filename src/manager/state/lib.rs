@@ -61,6 +61,7 @@ mod teams;
 mod tests;
 mod time;
 mod tombstones;
+mod upgrade;
 pub mod uploads;
 mod users;
 pub mod volume_holds;
@@ -92,12 +93,12 @@ pub use command::{
 };
 pub use deferred::DeferredJob;
 pub use deploys::{DeployStep, Participant};
-pub use envelope::{
-    ACCESS, AGENTS, BadEnvelope, DEPLOYS, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION,
-    MONITORING, MOVES, NEWER_SETTINGS, OVERLAYS, OWNERS, PROTECTION, REVISIONS, SAFE_MOVES,
-    SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, TASK_PORTS, TIME_CHANGES, TLS_FILES, UPLOADS,
-    VOLUME_RECOVERY,
+use envelope::{
+    ACCESS, AGENTS, DEPLOYS, KEY_ROTATION, MONITORING, MOVES, OVERLAYS, OWNERS, PROTECTION,
+    REVISIONS, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, TASK_PORTS, TIME_CHANGES,
+    TLS_FILES, UPLOADS, VOLUME_RECOVERY,
 };
+pub use envelope::{BASE_LEVEL, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT};
 pub use files::NewFile;
 pub use format1::Format1Replay;
 pub use image_ids::ImageIds;

@@ -22,7 +22,7 @@ const OFF: &str = "off";
 
 /// The settings. `None` switches one off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default = "MonitoringSettings::if_absent")]
 pub struct MonitoringSettings {
     /// The interval between measurements of a node's disks.
     pub disk_check_interval: Option<Duration>,
@@ -107,8 +107,8 @@ impl Default for MonitoringSettings {
         Self {
             disk_check_interval: Some(MINUTE),
             disk_limit: Some(DISK_LIMIT_PERCENT),
-            image_gc: None,
-            log_max_size: None,
+            image_gc: Some(IMAGE_GC_PERCENT),
+            log_max_size: Some(LOG_MAX_BYTES),
             sample_interval: Some(SAMPLE_INTERVAL),
             alert_webhook: None,
             alert_format: None,
@@ -118,18 +118,17 @@ impl Default for MonitoringSettings {
 }
 
 impl MonitoringSettings {
-    /// Returns the settings of a new cluster.
-    pub fn of_new_cluster() -> Self {
+    /// See [`Policy::if_absent`](crate::Policy::if_absent).
+    pub(crate) fn if_absent() -> Self {
         Self {
-            image_gc: Some(IMAGE_GC_PERCENT),
-            log_max_size: Some(LOG_MAX_BYTES),
+            image_gc: None,
+            log_max_size: None,
             ..Self::default()
         }
     }
 
-    /// Returns true if these are the settings of a cluster from an older release.
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
+    pub(crate) fn may_be_absent(&self) -> bool {
+        *self == Self::if_absent()
     }
 
     /// Returns the webhook with its format.

@@ -15,7 +15,7 @@ use crate::{HostOptions, Resources};
 
 /// The cluster settings. A container's own settings take precedence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default = "Policy::if_absent")]
 pub struct Policy {
     /// The range for host ports that the cluster chooses.
     pub random_ports: RandomPorts,
@@ -80,7 +80,7 @@ pub struct Policy {
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
     /// The settings for disks, graphs and alerts.
-    #[serde(skip_serializing_if = "MonitoringSettings::is_default")]
+    #[serde(skip_serializing_if = "MonitoringSettings::may_be_absent")]
     pub monitoring: MonitoringSettings,
 }
 
@@ -105,14 +105,14 @@ impl Default for Policy {
             missing_bind: MissingBind::default(),
             upload_limits: Limits::default(),
             service_hostconfig: HostOptions::default(),
-            node_ingress: None,
+            node_ingress: Some(Vec::new()),
             ingress_health_port: HEALTH_PORT,
             encryption: false,
             refuses_unlisted_users: false,
             updates_start_first: false,
-            applies_deploy_keys: false,
-            warns_of_local_edits: false,
-            keep_revisions: None,
+            applies_deploy_keys: true,
+            warns_of_local_edits: true,
+            keep_revisions: Some(10),
             create_wait: Duration::ZERO,
             key_rotation: Duration::from_hours(24),
             monitoring: MonitoringSettings::default(),
@@ -234,79 +234,27 @@ pub enum Rebalance {
 #[serde(rename_all = "lowercase")]
 pub enum MissingBind {
     /// Reject the container. The path is probably one on the client's own machine.
-    #[default]
     Refuse,
     /// Leave it to the engine, which creates an empty directory for `-v` and compose.
     Create,
-    /// Upload the client's files, or create a directory if there are none. New clusters start with this.
+    /// Upload the client's files, or create a directory if there are none.
+    #[default]
     Auto,
 }
 
 impl Policy {
-    /// Returns the settings of a new cluster. [`Self::default`] supplies those that an older release did not store.
-    pub fn of_new_cluster(has_ingress: bool) -> Self {
+    /// Returns what it means if stored settings lack a field. These values must not change with the defaults, because all
+    /// versions must read the same from a log.
+    pub fn if_absent() -> Self {
         Self {
-            missing_bind: MissingBind::Auto,
-            applies_deploy_keys: true,
-            warns_of_local_edits: true,
-            keep_revisions: Some(10),
-            node_ingress: has_ingress.then(Vec::new),
-            monitoring: MonitoringSettings::of_new_cluster(),
+            missing_bind: MissingBind::Refuse,
+            node_ingress: None,
+            applies_deploy_keys: false,
+            warns_of_local_edits: false,
+            keep_revisions: None,
+            monitoring: MonitoringSettings::if_absent(),
             ..Self::default()
         }
-    }
-
-    /// Returns true if a manager of feature level 4 would not follow these settings.
-    pub fn has_agent_settings(&self) -> bool {
-        self.node_ingress.is_some()
-            || self.encryption
-            || self.ingress_health_port != HEALTH_PORT
-            || self.key_rotation != Self::default().key_rotation
-    }
-
-    /// Returns true if a manager of feature level 3 would not follow these settings.
-    pub fn has_upload_settings(&self) -> bool {
-        self.missing_bind == MissingBind::Auto || self.upload_limits != Limits::default()
-    }
-
-    /// Returns true if a manager of feature level 1 would not follow these settings.
-    pub fn has_newer_settings(&self) -> bool {
-        let Self {
-            on_node_loss,
-            engine_grace,
-            node_timeout,
-            overlay_pool,
-            default_network_driver,
-            rebalance,
-            missing_bind,
-            service_hostconfig,
-            ..
-        } = Self::default();
-        (
-            on_node_loss,
-            engine_grace,
-            node_timeout,
-            overlay_pool,
-            default_network_driver,
-            rebalance,
-            missing_bind,
-            service_hostconfig,
-        ) != (
-            self.on_node_loss,
-            self.engine_grace,
-            self.node_timeout,
-            self.overlay_pool,
-            self.default_network_driver,
-            self.rebalance,
-            self.missing_bind,
-            self.service_hostconfig,
-        )
-    }
-
-    /// Returns true if a manager of feature level 2 would not follow these settings.
-    pub fn has_rescheduling_settings(&self) -> bool {
-        let default = Self::default();
-        (self.outage_grace, self.keep_replaced) != (default.outage_grace, default.keep_replaced)
     }
 
     /// Returns the CPU and memory that may be reserved on a node of this size.

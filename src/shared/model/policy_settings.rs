@@ -468,11 +468,7 @@ mod tests {
         ] {
             set_policy(&mut policy, key, text).expect(key);
         }
-        for policy in [
-            policy.clone(),
-            Policy::default(),
-            Policy::of_new_cluster(true),
-        ] {
+        for policy in [policy.clone(), Policy::default(), Policy::if_absent()] {
             let mut again = Policy::default();
             for (key, text) in format_policy(&policy) {
                 set_policy(&mut again, &key, &text).expect(&key);

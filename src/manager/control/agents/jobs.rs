@@ -13,7 +13,6 @@ use flotilla_planner::protection::{keeper_obstacle, peer_obstacle};
 use flotilla_planner::view::View;
 use flotilla_protocol::keeper::{Job, Location, Outcome};
 use flotilla_runtime::clock;
-use flotilla_state::{PROTECTION, Refusal};
 
 use crate::leader::term::Term;
 use crate::{Core, Error};
@@ -50,9 +49,6 @@ impl Core {
         node: NodeId,
         job: Job,
     ) -> Result<KeeperJob<'a>, Error> {
-        if self.cluster().feature_level() < PROTECTION {
-            return Err(Error::Refused(Refusal::TooNew));
-        }
         let server = match job.location() {
             Some(Location::Directory { node: server, .. }) => {
                 server.parse().ok().filter(|it| *it != node)

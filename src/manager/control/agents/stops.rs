@@ -105,7 +105,7 @@ impl Core {
     ) -> Result<(), Error> {
         let step = self.view(|view| {
             let volume = view.cluster.volume(name)?;
-            backup_directory_step(view, &term.agents.keeper_statuses(view), volume)
+            backup_directory_step(&term.agents.keeper_statuses(view), volume)
         });
         let (name, Some(step)) = (name.to_owned(), step) else {
             return Ok(());

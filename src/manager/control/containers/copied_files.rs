@@ -7,7 +7,7 @@ use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{BlobId, ContainerId};
-use flotilla_state::{Command, REVISIONS};
+use flotilla_state::Command;
 use http::{HeaderValue, Method};
 
 use super::Containers;
@@ -29,10 +29,7 @@ impl Containers {
             return Ok(());
         };
         let cluster = self.core.cluster();
-        let Some(placement) = cluster
-            .placement(request)
-            .filter(|_| cluster.feature_level() >= REVISIONS)
-        else {
+        let Some(placement) = cluster.placement(request) else {
             return Ok(());
         };
         let Some((mut spec, from)) = read_create_spec(&self.core, placement)

@@ -12,7 +12,7 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement, RequestId};
 use flotilla_planner::view::moves;
-use flotilla_state::{Command, MOVES, Refusal, RestartStep};
+use flotilla_state::{Command, Refusal, RestartStep};
 
 use super::Containers;
 use crate::Error;
@@ -49,7 +49,7 @@ impl Containers {
     /// containers too, so that the request is not repeated at the next leader while it may still be on its way to the engine.
     pub async fn begin_stop(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        let may_be_repeated = !self.core.is_alone() && cluster.feature_level() >= MOVES;
+        let may_be_repeated = !self.core.is_alone();
         let placement = cluster.placement_of(container.id);
         match placement.filter(|it| may_be_repeated && it.holds_resources && !it.belongs_to_task())
         {

@@ -16,7 +16,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{BlobId, Caller, RequestId};
 use flotilla_planner::scheduler::{adopted_ingress, adopted_ports, reschedule_info_of};
 use flotilla_runtime::clock;
-use flotilla_state::{Command, NewCreateSpec, Refusal, SAFE_MOVES};
+use flotilla_state::{Command, NewCreateSpec, Refusal};
 use futures_util::FutureExt as _;
 
 use super::Containers;
@@ -67,8 +67,7 @@ impl Containers {
         caller: &Caller,
     ) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        let placement = cluster.placement_of(container.id);
-        let Some(placement) = placement.filter(|_| cluster.feature_level() >= SAFE_MOVES) else {
+        let Some(placement) = cluster.placement_of(container.id) else {
             return Ok(());
         };
         let request = placement.request;

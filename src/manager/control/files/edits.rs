@@ -10,8 +10,8 @@ use flotilla_model::{Digest, TeamName};
 use flotilla_planner::files::edits::{self, Found};
 use flotilla_planner::files::seeding::Seed;
 use flotilla_planner::files::stored::Item;
+use flotilla_state::Command;
 use flotilla_state::projects::HistoryStep;
-use flotilla_state::{Command, REVISIONS};
 use futures_util::future::BoxFuture;
 
 use super::Files;
@@ -64,10 +64,8 @@ impl Files {
 
     /// Records a push that no container is created for, before it begins. See [`edits::checks`].
     pub async fn note_push(&self, volume: &str, version: Version) -> Result<(), Error> {
-        if self.core.cluster().feature_level() >= REVISIONS {
-            let step = HistoryStep::Push(volume.to_owned(), version);
-            self.core.commit(Command::StepHistory { step }).await?;
-        }
+        let step = HistoryStep::Push(volume.to_owned(), version);
+        self.core.commit(Command::StepHistory { step }).await?;
         Ok(())
     }
 

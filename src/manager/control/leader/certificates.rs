@@ -9,7 +9,7 @@ use flotilla_model::encryption::Seal;
 use flotilla_model::keyring::{Key, Keyring};
 use flotilla_model::{Caller, ClientAccess, ClientName, Digest, RequestId, Serial};
 use flotilla_runtime::clock;
-use flotilla_state::{Command, KEY_ROTATION, NewKeys};
+use flotilla_state::{Command, NewKeys};
 use flotilla_transport::certificates::{Authorities, Authority, AuthorityError, Records};
 use jiff::Timestamp;
 
@@ -67,7 +67,7 @@ impl Core {
             expires,
             access: ClientAccess {
                 generation: cluster.key_rotations().len(),
-                fingerprint: (cluster.feature_level() >= KEY_ROTATION).then_some(fingerprint),
+                fingerprint: Some(fingerprint),
                 ..access
             },
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock::{self, MAX_STEP};
-use flotilla_state::{Command, TIME_CHANGES};
+use flotilla_state::Command;
 use jiff::{SignedDuration, Timestamp};
 
 use super::Core;
@@ -30,8 +30,7 @@ impl Core {
         let mut was_skewed = false;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let leads =
-                self.leader() == Leader::Me && self.cluster().feature_level() >= TIME_CHANGES;
+            let leads = self.leader() == Leader::Me;
             let by = clock::deviation();
             if by.abs() <= MAX_STEP {
                 clock::accept(by);
@@ -75,8 +74,7 @@ impl Core {
     /// Moves the stored times to the clock of this manager, which has just been elected. That must be its first command.
     /// Returns false if it is still to be done.
     pub(crate) async fn adopt_time(&self, raft_term: u64) -> bool {
-        let ahead = self.ahead_of_leader();
-        if let Some(ahead) = ahead.filter(|_| self.cluster().feature_level() >= TIME_CHANGES) {
+        if let Some(ahead) = self.ahead_of_leader() {
             let term = Term::new(self.store.clone(), Some(raft_term), &self.metrics);
             let to = clock::now();
             let is_set = self

@@ -13,7 +13,6 @@ use flotilla_model::history::StoredDecision;
 use flotilla_planner::history::{Entry, History, Kind, Subject, changes};
 use flotilla_planner::scheduler::Unplaceable;
 use flotilla_runtime::clock;
-use flotilla_state::MONITORING;
 use flotilla_state::monitoring::MonitoringStep;
 use futures_util::future::BoxFuture;
 
@@ -63,7 +62,7 @@ impl Periodic for HistoryBatches<'_> {
 impl Core {
     /// Adds an entry to the history.
     pub fn record(&self, entry: Entry) {
-        let is_own = self.leader() == Leader::Me || self.cluster().feature_level() < MONITORING;
+        let is_own = self.leader() == Leader::Me;
         let mut unstored = self.history.lock();
         match is_own {
             true => unstored.own.add(entry),
@@ -177,8 +176,7 @@ impl Core {
 
     /// Treats all entries as a follower's while another manager leads.
     fn hold_history(&self) {
-        if matches!(self.leader(), Leader::Other(_)) && self.cluster().feature_level() >= MONITORING
-        {
+        if matches!(self.leader(), Leader::Other(_)) {
             let mut unstored = self.history.lock();
             // The new leader has derived them too, unless they were committed.
             unstored.batch = None;

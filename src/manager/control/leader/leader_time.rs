@@ -51,7 +51,7 @@ impl Core {
             .await
             .ok()?;
         let body = Limited::new(reply.into_body(), MAX_RESPONSE_BYTES).collect();
-        // A manager that does not know the time responds with `null`, and one before 0.4.0 with an error.
+        // A manager that does not know the time responds with `null`.
         let time = serde_json::from_slice(&body.await.ok()?.to_bytes()).ok()?;
         // A leader's time is its own.
         if self.leader() != Leader::Me || self.term().log.is_over() {

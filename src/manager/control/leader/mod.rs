@@ -121,16 +121,24 @@ impl Core {
             began: clock::instant(),
             leader_clock: Mutex::default(),
         };
+        let mut policy = Policy::default();
+        if !settings.has_ingress {
+            policy.node_ingress = None;
+        }
         let init = Command::InitCluster {
             cluster: settings.cluster,
             settings: flotilla_state::Settings {
                 name: settings.cluster_name,
-                policy: Policy::of_new_cluster(settings.has_ingress),
+                policy,
             },
         };
         Box::pin(async move {
             if core.cluster().id() != Some(core.cluster_id()) {
                 core.commit(init).await?;
+            }
+            // A new log begins at the first feature level.
+            for command in core.cluster().upgrade() {
+                core.commit(command).await?;
             }
             Ok(Arc::new(core))
         })

@@ -7,8 +7,8 @@ use std::time::Duration;
 use flotilla_model::NodeId;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::either;
+use flotilla_state::Command;
 use flotilla_state::monitoring::MonitoringStep;
-use flotilla_state::{Command, MONITORING};
 use futures_util::future::BoxFuture;
 use tracing::info_span;
 
@@ -39,13 +39,12 @@ impl Manager {
 }
 
 impl Core {
-    /// Returns the current term if this manager leads, and all managers understand the monitoring records.
+    /// Returns the current term if this manager leads, and has started monitoring.
     pub fn monitoring_term(&self) -> Option<Leadership> {
         let term = self.term();
         let may_commit = self.is_monitoring.load(Ordering::Relaxed)
             && self.leader() == Leader::Me
-            && !term.log.is_over()
-            && self.cluster().feature_level() >= MONITORING;
+            && !term.log.is_over();
         may_commit.then_some(Leadership(term))
     }
 

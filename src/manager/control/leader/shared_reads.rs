@@ -14,7 +14,7 @@ use super::peers::Leader;
 
 /// The route that streams a manager's reads.
 pub const READS_PATH: &str = "/flotilla/v1/managers/reads";
-/// The delay after a subscription has failed. An older leader has no such route.
+/// The delay after a subscription has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A subscription is renewed after this time, because a broken connection looks like an idle leader.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);

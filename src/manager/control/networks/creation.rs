@@ -50,7 +50,6 @@ pub(super) fn creation(
 mod tests {
     use super::*;
     use flotilla_planner::view::testing::{World, network};
-    use flotilla_state::SAFE_MOVES;
 
     /// Returns true if the network exists after the create.
     fn create(world: &mut World, id: NetworkId) -> bool {
@@ -69,7 +68,6 @@ mod tests {
     #[test]
     fn a_repeated_create_does_not_undo_a_removal() {
         let mut world = World::new(1);
-        world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
         assert!(create(&mut world, network(1)));
         assert!(create(&mut world, network(1)));
         world.apply(Command::RemoveNetwork {

@@ -6,7 +6,7 @@
 //! **Invariant**: a network is removed only after each recorded copy has been inspected, or its node has left the cluster.
 
 use flotilla_model::{NetworkId, NodeId};
-use flotilla_state::{Cluster, Command, SAFE_MOVES};
+use flotilla_state::{Cluster, Command};
 use futures_util::future::join_all;
 
 use super::engines::REFRESH_TIMEOUT;
@@ -54,7 +54,7 @@ impl Networks {
         let is_recorded = cluster
             .network(network)
             .is_some_and(|network| network.unmanaged_use.get(&node) == Some(&engine_id));
-        if is_recorded == in_use || cluster.feature_level() < SAFE_MOVES {
+        if is_recorded == in_use {
             return Ok(());
         }
         let command = Command::SetUnmanagedUse {

@@ -12,7 +12,7 @@ use flotilla_engine::Host;
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Endpoint, NodeId};
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, Command, TLS_FILES};
+use flotilla_state::{Cluster, Command};
 use flotilla_transport::SharedFiles;
 use flotilla_transport::certificates::{TlsContent, TlsFiles};
 use raft_store::Store;
@@ -71,7 +71,7 @@ impl Nodes {
         };
         // A change of the endpoint may have dropped the shared files.
         let has_files = cluster.node(node).is_some_and(|it| it.tls_files.is_some());
-        if cluster.feature_level() < TLS_FILES || (has_files && done.get(&node) == Some(&files)) {
+        if has_files && done.get(&node) == Some(&files) {
             return;
         }
         if files.replace(files_in(&cluster, &self.core.seal, endpoint).as_ref()) {

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use flotilla_model::{ManagerId, Node, NodeId};
-use flotilla_state::{Cluster, Command, OWNERS, SERVICES};
+use flotilla_state::{Cluster, Command};
 use futures_util::future::BoxFuture;
 
 use super::Nodes;
@@ -32,9 +32,6 @@ impl Nodes {
         sockets: Option<&'a Path>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            if self.core.cluster().feature_level() < SERVICES {
-                return Ok(());
-            }
             let is_known =
                 place(&self.core.cluster(), self.core.id()).map(|(node, _)| node) == here;
             if !is_known {
@@ -83,10 +80,8 @@ impl Nodes {
     pub async fn keep_listeners_recorded(&self, ports: BTreeSet<u16>) {
         let manager = self.core.id();
         let none = BTreeSet::new();
-        let is_outdated = |cluster: &Cluster| {
-            cluster.feature_level() >= OWNERS
-                && *cluster.listeners().get(&manager).unwrap_or(&none) != ports
-        };
+        let is_outdated =
+            |cluster: &Cluster| *cluster.listeners().get(&manager).unwrap_or(&none) != ports;
         loop {
             self.core.until_state(is_outdated).await;
             let ports = ports.clone();

@@ -13,7 +13,6 @@ use flotilla_protocol::keeper::{
     self, Content, INBOX, Installation, Job, Outcome, Repository, own_volume,
 };
 use flotilla_runtime::clock;
-use flotilla_state::VOLUME_RECOVERY;
 use flotilla_state::protection::{ProtectionStep, RepositoryStep};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use jiff::Timestamp;
@@ -167,9 +166,7 @@ impl Protector {
         findings: Findings,
     ) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        if record(&cluster, volume)?.protection.findings == findings
-            || cluster.feature_level() < VOLUME_RECOVERY
-        {
+        if record(&cluster, volume)?.protection.findings == findings {
             return Ok(());
         }
         self.commit_step(term, volume, ProtectionStep::Found(findings))

@@ -23,7 +23,7 @@ use flotilla_planner::scheduler::{
     Departure, Departures, NodeLossPlan, WithVolumes, substitute_held_ports,
 };
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
+use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use raft_store::Blob;
@@ -158,7 +158,7 @@ impl Rescheduler {
     ) -> Option<Proposal> {
         let mut all = Moves::default();
         let mut next = Cluster::clone(cluster);
-        let can_be_cancelled = because == MoveReason::Lost && cluster.feature_level() >= SAFE_MOVES;
+        let can_be_cancelled = because == MoveReason::Lost;
         for members in &departures.leaving {
             let Some(mut group) = self.group_moves(cluster, members, create_specs) else {
                 continue;

@@ -27,7 +27,7 @@ use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
-use flotilla_state::{Command, Refusal, Reservation, VOLUME_RECOVERY, protection, stray_volumes};
+use flotilla_state::{Command, Refusal, Reservation, protection, stray_volumes};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
@@ -503,7 +503,7 @@ impl Volumes {
             let node = host.info.id;
             let record = cluster.volume(&name);
             let is_held = record.is_some_and(|it| it.is_protected() && it.primary() == Some(node));
-            let forgotten = match is_held && cluster.feature_level() >= VOLUME_RECOVERY {
+            let forgotten = match is_held {
                 true => self
                     .core
                     .commit_in(&term, Command::LoseVolume { name, node })

@@ -16,7 +16,6 @@ use flotilla_planner::graphs::{
 };
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
-use flotilla_state::MONITORING;
 use flotilla_transport::empty;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
@@ -55,9 +54,6 @@ impl Periodic for Replication<'_> {
     async fn run(&mut self) -> Result<(), NotCopied> {
         let graphs = self.0;
         let core = &self.0.manager.core;
-        if core.cluster().feature_level() < MONITORING {
-            return Ok(());
-        }
         let now = clock::now().as_second();
         let mut outcome = Ok(());
         graphs.with_store(move |store| store.make_room(now)).await;

@@ -74,7 +74,7 @@ pub fn cluster_wide_role(cluster: &Cluster, name: &str) -> Option<ClientRole> {
 #[cfg(test)]
 mod tests {
     use flotilla_model::{ClientRole, Policy};
-    use flotilla_state::{Command, FEATURE_LEVEL};
+    use flotilla_state::Command;
 
     use super::*;
     use crate::view::testing::World;
@@ -100,9 +100,6 @@ mod tests {
     fn only_unlisted_accounts_are_admins_by_default() {
         let mut world = World::new(1);
         let admin = "local admin";
-        world.apply(Command::RaiseFeatureLevel {
-            level: FEATURE_LEVEL,
-        });
         let ann = |role| Command::SetUser {
             user: User {
                 name: "ann".parse().unwrap(),

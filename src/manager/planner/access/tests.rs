@@ -2,7 +2,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{ClientRole, Resources, Team};
-use flotilla_state::{Command, FEATURE_LEVEL, Reservation, TeamStep};
+use flotilla_state::{Command, Reservation, TeamStep};
 use serde_json::{Value, json};
 
 use super::container::{Source, validate, validate_update};
@@ -40,9 +40,6 @@ fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, ApiError>, words: &str)
 /// Two teams with a container and a volume each, and an admin's network.
 fn world() -> World {
     let mut world = World::new(1);
-    world.apply(Command::RaiseFeatureLevel {
-        level: FEATURE_LEVEL,
-    });
     world.adds_network(1, "backbone", "{}", None);
     for (number, name) in [(1, "shop"), (2, "blog")] {
         let after = Box::new(team(name, &[]));

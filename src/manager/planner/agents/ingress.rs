@@ -15,7 +15,6 @@ use flotilla_protocol::agent::{Kind, Partial as _, PublicKey};
 use flotilla_protocol::ingress::{
     Certificate, CertificateName, Configuration, Node, Port, PortId, RoutesVersion, ShortId, Tls,
 };
-use flotilla_state::AGENTS;
 
 use super::{Plan, hash};
 use crate::overlay::Program;
@@ -72,7 +71,7 @@ struct Part {
 /// Returns the nodes that need an ingress, each with whether it opens the published ports. Includes those that cannot
 /// run one.
 pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
-    if view.cluster.feature_level() < AGENTS || published_ports(view).next().is_none() {
+    if published_ports(view).next().is_none() {
         return BTreeMap::new();
     }
     let unfit = view.policy().node_ingress.clone().map(|constraints| {

@@ -9,7 +9,7 @@ use api_compat::extensions::labels;
 use flotilla_model::{Arrival, Hold, NodeId};
 use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
-use flotilla_state::{VOLUME_RECOVERY, protection, superseded, volume_holds};
+use flotilla_state::{protection, superseded, volume_holds};
 
 use super::Plan;
 use super::ingress::remote_address;
@@ -93,7 +93,7 @@ pub fn plan(
     let complete = |(node, mut own): (NodeId, Configuration)| {
         own.cluster = view.settings.cluster.to_string();
         own.node = node.to_string();
-        own.fences_handover = view.cluster.feature_level() >= VOLUME_RECOVERY;
+        own.fences_handover = true;
         own.unconfirmed.clone_from(&unconfirmed);
         // A container that is started again might write to outdated data.
         own.boot = statuses

@@ -131,9 +131,6 @@ fn a_node_cannot_claim_the_key_of_another() {
 fn relays_accept_the_managers_former_key_for_two_minutes() {
     let mut world = World::new(1);
     assert_eq!(world.view(ingress::former_generations), [0; 0]);
-    world.apply(Command::RaiseFeatureLevel {
-        level: flotilla_state::KEY_ROTATION,
-    });
     world.apply(Command::RotateKeys(flotilla_state::NewKeys {
         generation: 1,
         key: flotilla_model::Digest::from_bytes([1; 32]),

@@ -16,7 +16,7 @@ use api_compat::swarm::task_files::is_within;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::files::{Bind, FileMount, Origin, Storage, Version, edit_list, paths};
 use flotilla_model::{Digest, MissingBind, Service, TeamName};
-use flotilla_state::{Cluster, REVISIONS, uploads};
+use flotilla_state::{Cluster, uploads};
 
 use super::stored::Data;
 use crate::sockets;
@@ -64,7 +64,6 @@ pub fn unresolved_binds(cluster: &Cluster, team: Option<&TeamName>, spec: &str) 
     let current = service_of(cluster, spec);
     if open.is_empty()
         || cluster.policy().missing_bind != MissingBind::Auto
-        || cluster.feature_level() < REVISIONS
         || current.is_some_and(|service| service.team.as_ref() != team)
     {
         return Vec::new();

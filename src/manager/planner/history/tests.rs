@@ -1,17 +1,13 @@
 //! Tests the history entries that commands produce.
 
 use flotilla_model::{BlobId, RequestId, ServiceId};
-use flotilla_state::{
-    Command, DesiredService, Move, MoveReason, SAFE_MOVES, SERVICES, ServiceChange,
-};
+use flotilla_state::{Command, DesiredService, Move, MoveReason, ServiceChange};
 
 use super::*;
 use crate::view::testing::{World, node, reservation};
 
 fn world() -> World {
-    let mut world = World::new(2);
-    world.apply(Command::RaiseFeatureLevel { level: SERVICES });
-    world
+    World::new(2)
 }
 
 #[track_caller]
@@ -48,7 +44,6 @@ fn moves(because: MoveReason, replaced: u8, to: u8) -> Command {
 #[test]
 fn a_cancelled_move_has_one_entry() {
     let world = &mut world();
-    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
     world.starts(reservation(1, 1, "web", &[], &[]), serde_json::json!({}));
     let node = node(1);
     let reason = "no response".to_owned();

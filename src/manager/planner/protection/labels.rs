@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use api_compat::extensions::labels::{PREFIX, PROTECTION};
 use api_compat::volumes::protection::Options;
 use flotilla_model::{Unprotectable, Volume};
+use flotilla_state::Cluster;
 use flotilla_state::protection::ProtectionStep;
-use flotilla_state::{Cluster, VOLUME_RECOVERY};
 
 /// Returns the step that gives a volume these labels, unless it has them or cannot use them.
 pub fn step<'a>(
@@ -18,7 +18,7 @@ pub fn step<'a>(
 ) -> Option<ProtectionStep> {
     let before = cluster.volume(name)?;
     let labels = changes(before, given);
-    if labels.is_empty() || cluster.feature_level() < VOLUME_RECOVERY {
+    if labels.is_empty() {
         return None;
     }
     let after = with(before, &labels).checked_options().ok()?;
@@ -52,12 +52,6 @@ pub fn warnings(cluster: &Cluster, name: &str, given: &BTreeMap<String, String>)
                 "the label {label} is overridden with {value:?}: `flotilla volume protect {name} --{option} ''` ends that"
             ));
         }
-    }
-    let pairs = own.iter().map(|(label, value)| (&**label, &**value));
-    if cluster.feature_level() < VOLUME_RECOVERY
-        && volume.is_some_and(|it| !changes(it, pairs).is_empty())
-    {
-        all.push("its labels change only once all managers are upgraded".to_owned());
     }
     all.iter()
         .map(|why| format!("volume {name}: {why}"))

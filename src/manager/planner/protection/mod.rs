@@ -29,7 +29,6 @@ use flotilla_model::{Arrival, ContainerId, NodeId, Volume};
 use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::{CHECK_INTERVAL, Consistency, CopyStatus, PrimaryStatus, Status};
 use flotilla_protocol::lease::SILENCE;
-use flotilla_state::VOLUME_RECOVERY;
 use flotilla_state::protection::{self, ProtectionStep};
 
 use crate::agents::ingress::remote_address;
@@ -103,34 +102,29 @@ pub fn decide(
 
 /// Returns the change that a volume's record needs, provided that no promotion is in progress.
 pub fn next_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
-    arrival(view, statuses, volume)
-        .or_else(|| backup_directory_step(view, statuses, volume))
+    arrival(statuses, volume)
+        .or_else(|| backup_directory_step(statuses, volume))
         .or_else(|| standby_step(view, statuses, volume))
 }
 
 /// Returns a volume's node, and the identity of the directory that its keeper has found.
-fn inspected(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<(NodeId, String)> {
-    let can_record = view.cluster.feature_level() >= VOLUME_RECOVERY;
-    let node = volume.primary().filter(|_| can_record)?;
+fn inspected(statuses: &Statuses, volume: &Volume) -> Option<(NodeId, String)> {
+    let node = volume.primary()?;
     let identity = statuses.get(&node)?.inspected.get(&volume.spec.name)?;
     Some((node, identity.clone()?))
 }
 
 /// Returns the step that records a new directory of a volume with backups.
-pub fn backup_directory_step(
-    view: &View<'_>,
-    statuses: &Statuses,
-    volume: &Volume,
-) -> Option<ProtectionStep> {
+pub fn backup_directory_step(statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
     let own = &volume.protection;
-    let (node, identity) = inspected(view, statuses, volume)?;
+    let (node, identity) = inspected(statuses, volume)?;
     (own.backed_up.is_some() && own.backup_directory.identity.as_ref() != Some(&identity))
         .then_some(ProtectionStep::SetBackupDirectory { node, identity })
 }
 
 /// Returns the step that records the directory of a volume that has changed its node.
-fn arrival(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
-    let (node, identity) = inspected(view, statuses, volume)?;
+fn arrival(statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
+    let (node, identity) = inspected(statuses, volume)?;
     (volume.protection.arrival == Some(Arrival::Unreported))
         .then_some(ProtectionStep::Arrived { node, identity })
 }

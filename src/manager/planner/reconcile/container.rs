@@ -12,8 +12,8 @@ use flotilla_model::{
     RequestId, Resources,
 };
 use flotilla_state::{
-    Cause, Cluster, Command, Keep, MOVES, NewVolume, OWNERS, Object, Reservation, TeamStep,
-    Tombstone, is_number_free, service_networks, volume_holds, volume_moves,
+    Cause, Cluster, Command, Keep, NewVolume, Object, Reservation, TeamStep, Tombstone,
+    is_number_free, service_networks, volume_holds, volume_moves,
 };
 
 use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
@@ -296,8 +296,7 @@ fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
 
 /// Fetches a missing create spec from the engine, so that the container can be rescheduled.
 fn create_spec_id(view: &View<'_>, placement: &Placement) -> Option<Action> {
-    let can_move = view.cluster.feature_level() >= MOVES;
-    let is_due = can_move && view.is_up(placement.node) && placement.lacks_create_spec();
+    let is_due = view.is_up(placement.node) && placement.lacks_create_spec();
     is_due.then_some(Action::FetchCreateSpec(placement.request))
 }
 
@@ -621,7 +620,7 @@ fn assign_network(view: &View<'_>, container: &Container, adopted: &Command) -> 
     let Command::AddNetwork { network, name, .. } = adopted else {
         return None;
     };
-    if view.cluster.network(*network).is_some() || view.cluster.feature_level() < OWNERS {
+    if view.cluster.network(*network).is_some() {
         return None;
     }
     let team = team_of_network(view, container, *network, name)?;

@@ -11,8 +11,7 @@ use flotilla_model::inventory::{
 };
 use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Resources};
 use flotilla_state::{
-    Envelope, MOVES, Move, NewCreateSpec, NewVolume, OVERLAYS, Reservation, RestartStep,
-    SAFE_MOVES, deferred,
+    Envelope, Move, NewCreateSpec, NewVolume, Reservation, RestartStep, deferred,
 };
 use jiff::Timestamp;
 use serde_json::json;
@@ -78,6 +77,8 @@ impl World {
                 policy: Policy::default(),
             },
         });
+        let level = flotilla_state::FEATURE_LEVEL;
+        world.apply(Command::RaiseFeatureLevel { level });
         for number in [1, 2] {
             world.apply(Command::AddNode {
                 node: node(number),
@@ -295,7 +296,6 @@ fn placement_follows_the_observed_container() {
 fn missing_or_stale_create_spec_is_fetched() {
     let mut world = World::new();
     let key = Key::Container(container(1));
-    world.apply(Command::RaiseFeatureLevel { level: MOVES });
     world.has(1, "web", &[]);
     assert_eq!(world.action_names(key), "");
     world.apply(Command::SetClaim {
@@ -339,7 +339,6 @@ fn missing_or_stale_create_spec_is_fetched() {
 fn exclusive_container_is_restarted_by_the_cluster() {
     let mut world = World::new();
     let key = Key::Container(container(1));
-    world.apply(Command::RaiseFeatureLevel { level: MOVES });
     world.has(1, "web", &[]);
     let step = |world: &mut World, step| {
         let run = world.cluster.placement(request(1)).expect("exists").run;
@@ -477,7 +476,6 @@ fn node_becomes_ready_once_synced() {
 /// `web` was moved off node 1, which is reachable again. Its replacement is not created yet.
 fn with_returned_node() -> World {
     let mut world = World::new();
-    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
     world.has(1, "web", &[]);
     world.apply(Command::Started {
         request: request(1),
@@ -589,8 +587,6 @@ fn a_container_joins_the_networks_that_it_is_seen_in() {
 #[test]
 fn a_late_connect_to_a_removed_network_is_undone() {
     let mut world = with_networks();
-    let level = flotilla_state::SAFE_MOVES;
-    world.apply(Command::RaiseFeatureLevel { level });
     let request = request(1);
     let network = network(2);
     world.has(1, "web", &[2]);
@@ -613,8 +609,6 @@ fn a_late_connect_to_a_removed_network_is_undone() {
 #[test]
 fn a_late_start_in_a_removed_network_is_reverted() {
     let mut world = with_networks();
-    let level = flotilla_state::SAFE_MOVES;
-    world.apply(Command::RaiseFeatureLevel { level });
     world.has(1, "web", &[2]);
     let network = network(2);
     let at_rest = BTreeSet::from([request(1)]);
@@ -633,7 +627,6 @@ fn a_late_start_in_a_removed_network_is_reverted() {
 #[test]
 fn only_an_adopted_container_keeps_a_network_that_was_removed_earlier() {
     let mut world = with_networks();
-    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
     let network = network(2);
     let at_rest = BTreeSet::new();
     world.apply(Command::RemoveNetwork { network, at_rest });
@@ -748,7 +741,6 @@ fn network_is_adopted_with_its_containers() {
 fn a_node_that_comes_back_keeps_its_addresses() {
     const SPEC: &str = r#"{"Name":"n7","Driver":"overlay"}"#;
     let mut world = World::new();
-    world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
     let overlay = |numbers: &[(u8, u32)]| {
         let numbers = numbers.iter().map(|(on, number)| (node(*on), *number));
         flotilla_model::Overlay {
@@ -827,8 +819,6 @@ fn missing_volumes_are_confirmed_with_the_engine() {
 fn a_stray_volume_is_removed_until_its_watch_expires() {
     let mut world = World::new();
     let key = Key::Node(node(1));
-    let level = flotilla_state::SAFE_MOVES;
-    world.apply(Command::RaiseFeatureLevel { level });
     world.apply(Command::Reserve(Reservation {
         request: request(1),
         name: "web".to_owned(),

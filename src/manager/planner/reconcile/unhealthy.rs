@@ -6,7 +6,6 @@ use api_compat::extensions::labels::ON_UNHEALTHY;
 use api_compat::extensions::policies::restarts_when_unhealthy;
 use flotilla_model::Placement;
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_state::DEPLOYS;
 
 use super::{Action, Job};
 use crate::view::{View, moves};
@@ -32,7 +31,6 @@ pub fn unhealthy_restart_delay(
         && container.state == RunState::Running
         && !placement.restarts.is_stopped
         && !is_replaced()
-        && view.cluster.feature_level() >= DEPLOYS
         && restarts_when_unhealthy(&container.label(ON_UNHEALTHY)?).ok()?;
     is_wanted.then(|| match &placement.health_restarts {
         _ if moves::must_not_start(view, placement) => POLL_INTERVAL,

@@ -13,7 +13,7 @@ use flotilla_model::{
     BlobId, ContainerIngress, NodeId, OnNodeLoss, Owner, Platform, PortClaim, PortOrigin,
     PublishedPort, RequestId, RescheduleInfo,
 };
-use flotilla_state::{MOVES, Reservation};
+use flotilla_state::Reservation;
 
 use super::affinities::PendingContainers;
 use super::colocation::ProjectHints;
@@ -86,7 +86,7 @@ impl Choice {
             replaces: view.displaced(input).map(|replaced| replaced.request),
             deploy: None,
             create_spec_id,
-            if_lost: if_lost(view, input),
+            if_lost: if_lost(input),
             team: input.caller.team.clone(),
         }
     }
@@ -99,17 +99,9 @@ impl Choice {
     }
 }
 
-/// Returns the order's rescheduling policy, as far as the oldest manager supports it.
-fn if_lost(view: &View<'_>, input: &CreateInput<'_>) -> RescheduleInfo {
-    let policy = match view.cluster.feature_level() < MOVES {
-        // Exclusivity must not be ignored, so keep it and let the commit fail.
-        true => RescheduleInfo {
-            exclusive: input.wanted.exclusive,
-            ..RescheduleInfo::default()
-        },
-        false => reschedule_info_of(input.wanted, input.policies),
-    };
-    // The same goes for the socket.
+/// Returns the order's rescheduling policy.
+fn if_lost(input: &CreateInput<'_>) -> RescheduleInfo {
+    let policy = reschedule_info_of(input.wanted, input.policies);
     let socket = crate::sockets::role_of(input.wanted, input.caller.team.is_some());
     RescheduleInfo { socket, ..policy }
 }

@@ -1,6 +1,6 @@
 use api_compat::containers::inspect::{self, Node, RenderOptions};
 use flotilla_model::{RescheduleInfo, Resources, Team, TeamName};
-use flotilla_state::{Command, Reservation, SCOPED_SOCKETS, TeamStep, changes};
+use flotilla_state::{Command, Reservation, TeamStep, changes};
 use serde_json::Value;
 
 use super::*;
@@ -237,14 +237,6 @@ fn a_node_gets_only_the_scopes_of_its_containers() {
         assert_eq!(admits(&world, 1, "deployer-shop"), stays);
         assert_eq!(changes::sockets_differ(&world.cluster, &before), !stays);
     }
-}
-
-#[test]
-fn older_managers_are_never_sent_a_scoped_socket() {
-    assert_eq!(
-        reserve(1, 1, None, Some(SocketRole::Discovery)).feature_level(),
-        SCOPED_SOCKETS
-    );
 }
 
 #[test]

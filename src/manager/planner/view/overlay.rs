@@ -576,7 +576,7 @@ mod tests {
     use crate::view::testing::{World, network, node, overlay};
     use flotilla_model::inventory::{Facts, Unlisted};
     use flotilla_model::{ContainerId, RequestId};
-    use flotilla_state::{Command, OVERLAYS};
+    use flotilla_state::Command;
 
     /// Network `ov` with containers on host1 and host2, which has a part on both.
     fn world() -> World {
@@ -585,7 +585,6 @@ mod tests {
 
     fn world_of(spec: &str) -> World {
         let mut world = World::new(3);
-        world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
         let overlay = world.view(|view| {
             let wanted = OverlayRequest {
                 is_encrypted: false,
@@ -832,7 +831,6 @@ mod tests {
     #[test]
     fn static_address_is_unique_among_running_containers() {
         let mut world = World::new(2);
-        world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
         let ranged = overlay("10.9.0.0/16", Some("10.9.128.0/17"));
         world.adds_network(1, "ov", "{}", Some(ranged));
         let mut lists = |number: u8, state: &str| {

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use flotilla_model::Placement;
-use flotilla_state::MOVES;
 use jiff::{SignedDuration, Timestamp};
 
 use super::View;
@@ -26,11 +25,6 @@ impl View<'_> {
     /// Returns why no containers should move now. Every node must have been ready for `quiet_period`.
     pub fn rebalance_blocker(&self, quiet_period: Duration) -> Option<Postponement> {
         let indefinitely = |why: String| Some(Postponement { why, wait: None });
-        if self.cluster.feature_level() < MOVES {
-            return indefinitely(
-                "a manager runs an older version that does not support moves".to_owned(),
-            );
-        }
         let mut nodes: Vec<_> = self.cluster.nodes().collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         if let Some(node) = nodes.iter().find(|node| !self.is_up(node.id)) {

@@ -129,7 +129,7 @@ mod tests {
     use flotilla_model::{
         Attempts, ContainerId, JoinedNetwork, RequestId, ServiceId, Slot, TaskId,
     };
-    use flotilla_state::{Command, DesiredService, Reservation, SERVICES, TaskStep};
+    use flotilla_state::{Command, DesiredService, Reservation, TaskStep};
 
     fn web() -> ServiceId {
         ServiceId::from_number(1)
@@ -138,7 +138,6 @@ mod tests {
     /// Service `web`, with the alias `www` in network `ov`, and the address 10.9.0.2.
     fn world() -> World {
         let mut world = World::new(2);
-        world.apply(Command::RaiseFeatureLevel { level: SERVICES });
         world.adds_network(1, "ov", "{}", Some(overlay("10.9.0.0/16", None)));
         let spec = String::new();
         let version = None;

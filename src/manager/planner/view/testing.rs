@@ -151,6 +151,8 @@ impl World {
                 policy: Policy::default(),
             },
         });
+        let level = FEATURE_LEVEL;
+        world.apply(Command::RaiseFeatureLevel { level });
         for number in 1..=nodes {
             let endpoint = format!("tcp://10.0.0.{number}:2375");
             world.adds_node(node(number), &format!("host{number}"), endpoint);
@@ -161,8 +163,6 @@ impl World {
     /// Returns a swarm with nodes of these sizes.
     pub fn swarm(sizes: &[Resources]) -> Self {
         let mut world = Self::new(sizes.len() as u8);
-        let level = FEATURE_LEVEL;
-        world.apply(Command::RaiseFeatureLevel { level });
         for (number, size) in (1..).zip(sizes) {
             let node = node(number);
             let engine = engine(number, *size);

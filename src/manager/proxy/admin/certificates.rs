@@ -37,11 +37,10 @@ pub(super) async fn sign(proxy: &Proxy, body: &[u8], caller: Caller) -> Outcome 
     let (role, team) = renewed_access(&all, &request.name, requested, clock::now())
         .map_err(|error| ApiError::conflict(error.to_string()))?;
     let team = team_for_role(proxy, role, team.as_deref())?;
-    let records_issuers = proxy.manager.cluster().feature_level() >= flotilla_state::ACCESS;
     let access = ClientAccess {
         role,
         team: team.clone(),
-        issuer: caller.certificate.filter(|_| records_issuers),
+        issuer: caller.certificate,
         ..ClientAccess::default()
     };
     let manager = &proxy.manager;

@@ -6,7 +6,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::Caller;
 use flotilla_model::admin_api::{KeyRotation, KeyRotationRequest};
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, KEY_ROTATION, protection};
+use flotilla_state::{Cluster, protection};
 
 use super::managers::{managers, member_error};
 use crate::Proxy;
@@ -22,7 +22,7 @@ pub(super) async fn rotate(proxy: &Proxy, request: KeyRotationRequest, caller: C
             "your own certificate would be revoked too: run this on a manager's host",
         ));
     }
-    if !revokes && core.cluster().feature_level() >= KEY_ROTATION {
+    if !revokes {
         let checked = core.cluster().check_fingerprints(clock::now());
         checked.map_err(|refusal| ApiError::conflict(refusal.to_string()))?;
     }

@@ -61,7 +61,6 @@ pub(super) fn member_error(error: MemberError) -> ApiError {
         MemberError::IsLeader(_)
         | MemberError::StillReachable(_)
         | MemberError::NoSuccessor
-        | MemberError::TooOld
         | MemberError::KeyNotStored(_) => ApiError::conflict(text),
         // This status makes the forwarding manager retry on the new leader.
         MemberError::NotLeader(_) => ApiError {

@@ -20,7 +20,7 @@ use flotilla_model::{Caller, RequestId, ServiceId};
 use flotilla_planner::access::{objects, projects};
 use flotilla_planner::rollouts::failing_services;
 use flotilla_planner::rollouts::stack::{Target, TargetService, about_service, with_current_files};
-use flotilla_state::{Cluster, REVISIONS};
+use flotilla_state::Cluster;
 use flotilla_transport::full;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
@@ -55,11 +55,6 @@ pub(super) async fn deploy(
 ) -> Outcome {
     let request: StackDeploy = read_json(body)?;
     let manager = &proxy.manager;
-    if manager.cluster().feature_level() < REVISIONS {
-        return Err(ApiError::conflict(
-            "an older manager cannot deploy a stack as a whole: upgrade all managers first",
-        ));
-    }
     let stack = ProjectKey {
         name,
         is_stack: true,

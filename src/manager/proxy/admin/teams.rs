@@ -4,7 +4,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, TeamRequest};
 use flotilla_model::{BadTeamName, Caller, ClientRole, Team, TeamName};
 use flotilla_planner::access::{builder, teams};
-use flotilla_state::{OWNERS, TeamStep};
+use flotilla_state::TeamStep;
 use http::StatusCode;
 
 use crate::Proxy;
@@ -51,11 +51,7 @@ pub(super) async fn update(
     if !request.name.is_empty() && name_of(&request.name)? != before.name {
         return Err(ApiError::bad_parameter("a team cannot be renamed"));
     }
-    let mut after = teams::changed(before.clone(), &request)?;
-    // A grant must be withdrawn even while an older manager, which would not keep this list, is in the cluster.
-    if proxy.manager.cluster().feature_level() < OWNERS {
-        after.withdrawn.clear();
-    }
+    let after = teams::changed(before.clone(), &request)?;
     set(proxy, Some(before), after, caller).await
 }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::admin_api::{DetailedAuditEntry, Verdict};
-use flotilla_state::{ACCESS, AuditMark};
+use flotilla_state::AuditMark;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -138,7 +138,7 @@ async fn replicate_marks(proxy: &Proxy, log: &Arc<AuditLog>) {
             log.files.lock().newest()
         });
         let newest = newest.await.flatten().filter(|mark| Some(*mark) != known);
-        if let Some(mark) = newest.filter(|_| manager.cluster().feature_level() >= ACCESS) {
+        if let Some(mark) = newest {
             match manager.core.mark_audit_log(mark).await {
                 Ok(()) => checked = Some(mark),
                 Err(error) => tracing::debug!(%error, "failed to replicate the audit log's hash"),

@@ -144,7 +144,7 @@ impl Team {
         if !is_valid(proxy, &session) {
             return Err(Notice::NotSignedIn(SignIn::Team));
         }
-        let peer = peer(proxy, &session.visitor);
+        let peer = peer(&session.visitor);
         if self.has_sessions()
             && parts.method == http::Method::POST
             && parts.uri.path().strip_prefix(DASHBOARD) == Some(SIGN_OUT)
@@ -238,15 +238,12 @@ async fn sign_out(proxy: &Proxy, session: &Session, caller: Caller) -> Notice {
     )
 }
 
-fn peer(proxy: &Proxy, visitor: &Visitor) -> Peer {
-    let mut caller = Caller {
+fn peer(visitor: &Visitor) -> Peer {
+    let caller = Caller {
         certificate: visitor.certificate,
+        role: visitor.role.into(),
         ..Caller::admin(visitor.name.clone())
     };
-    // An older leader would store the hidden values of an operator's spec. The dashboard checks the role itself too.
-    if proxy.manager.cluster().feature_level() >= flotilla_state::ACCESS {
-        caller.role = visitor.role.into();
-    }
     Peer::new(caller, visitor.name.clone(), Transport::Browser)
 }
 

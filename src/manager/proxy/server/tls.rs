@@ -11,7 +11,6 @@ use flotilla_model::files::Hasher;
 use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
 use flotilla_peers::{InboundPeer, Managers, Purpose};
 use flotilla_runtime::clock;
-use flotilla_state::KEY_ROTATION;
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::{HostNames, Subject};
 use jiff::{SignedDuration, Timestamp};
@@ -116,7 +115,6 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
         }
         if let Some((record, fingerprint)) = record.zip(fingerprint)
             && record.access.fingerprint.is_none()
-            && cluster.feature_level() >= KEY_ROTATION
         {
             proxy
                 .manager

@@ -26,7 +26,7 @@ pub(super) fn keeps(context: &ServiceContext<'_>, task: &Task) -> bool {
     let is_replaceable = !context.spec.mode.is_job()
         || (context.is_current(task)
             && (context.service.is_in_run || Schedule::of(&context.spec).is_none()));
-    context.has_safe_moves() && may_run && task.desired >= TaskState::Running && is_replaceable
+    may_run && task.desired >= TaskState::Running && is_replaceable
 }
 
 /// Returns true while a failover is undecided in the slot. No other stage starts or stops its tasks until then.

@@ -44,7 +44,7 @@ use std::time::Duration;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Availability, NodeId, Service, ServiceId, Slot, Task, TaskId, TaskMove};
-use flotilla_state::{Command, SAFE_MOVES, TaskStep};
+use flotilla_state::{Command, TaskStep};
 use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
@@ -342,11 +342,6 @@ impl<'a> ServiceContext<'a> {
     /// Returns true if the task was created from the current spec.
     fn is_current(&self, task: &Task) -> bool {
         self.service.is_current(task)
-    }
-
-    /// Returns true if all managers support cancelled moves and displaced tasks.
-    fn has_safe_moves(&self) -> bool {
-        self.view.cluster.feature_level() >= SAFE_MOVES
     }
 
     /// Returns the tasks of an exclusive service that are not known to have stopped permanently.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::swarm::task_spec::{RestartCondition, RestartPolicy};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Attempts, Backoff, NodeId, Slot, Task, TaskMove};
-use flotilla_state::{SAFE_UPDATES, TaskStep};
+use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
 use super::{ObservedTask, ServiceContext, after};
@@ -73,8 +73,7 @@ pub(super) fn fallback(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>])
         _ => true,
     };
     let has_new_task = kept().any(|task| task.is_live() && context.is_current(task));
-    let is_supported = context.view.cluster.feature_level() >= SAFE_UPDATES;
-    (is_unreached && !has_new_task && is_supported).then_some(previous.version)
+    (is_unreached && !has_new_task).then_some(previous.version)
 }
 
 /// Returns true if the next task has the same spec as `last`, so that the restart policy applies.
@@ -126,7 +125,7 @@ pub(super) fn standby_for(
 /// Marks the successor of `last` as displaced if a node that the slot has lost cannot take it.
 fn displacement(context: &ServiceContext<'_>, last: &Task) -> Option<TaskMove> {
     let is_replica = matches!(last.slot, Slot::Replica(_));
-    if !context.has_safe_moves() || !is_replica || last.desired == TaskState::Remove {
+    if !is_replica || last.desired == TaskState::Remove {
         return None;
     }
     let is_away = |node: &NodeId| {

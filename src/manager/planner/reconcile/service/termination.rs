@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::extensions::labels::HOST_CONFIG;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{RequestId, Task};
-use flotilla_state::{SAFE_MOVES, TaskStep, volume_moves};
+use flotilla_state::{TaskStep, volume_moves};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
@@ -67,7 +67,7 @@ pub(super) fn detect(
                 error,
                 exit_code,
                 still_runs: seen.observation.is_up(),
-                is_observed: is_observed(view, seen),
+                is_observed: is_observed(seen),
                 fails_update: !matches!(state, TaskState::Shutdown | TaskState::Orphaned)
                     && !is_excused
                     && context.is_some_and(|context| update::is_failed_by(context, task)),
@@ -113,9 +113,8 @@ fn is_stopped_for_move(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
 }
 
 /// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.
-fn is_observed(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
-    let has_run = seen.observation.is_up() || matches!(seen.observation, TaskObservation::Ended(_));
-    has_run && view.cluster.feature_level() >= SAFE_MOVES
+fn is_observed(seen: &ObservedTask<'_>) -> bool {
+    seen.observation.is_up() || matches!(seen.observation, TaskObservation::Ended(_))
 }
 
 /// Returns the requests of ended tasks whose nodes were lost before their containers stopped. These are removed before

@@ -12,7 +12,7 @@ use std::time::Duration;
 use api_compat::swarm::service_spec::FailureAction;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Slot, Task, Update};
-use flotilla_state::{SAFE_UPDATES, TaskStep};
+use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
 use super::{ObservedTask, Plan, ServiceContext, after, restarts, termination, update};
@@ -75,8 +75,7 @@ impl Limit {
 fn guarded<'a>(context: &ServiceContext<'a>) -> Option<&'a Update> {
     let update = context.service.update.as_ref()?;
     let is_guarded = (update.state.is_in_progress() || update.state.is_paused())
-        && context.update_config().failure_action != FailureAction::Continue
-        && context.view.cluster.feature_level() >= SAFE_UPDATES;
+        && context.update_config().failure_action != FailureAction::Continue;
     is_guarded.then_some(update)
 }
 

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
     use crate::view::testing::World;
     use flotilla_model::Policy;
-    use flotilla_state::{Command, NEWER_SETTINGS};
+    use flotilla_state::Command;
 
     fn uses_overlay(world: &World, body: &Value) -> bool {
         let body = body.to_string();
@@ -92,9 +92,6 @@ mod tests {
         let mut world = World::new(2);
         let plain = json!({"Name": "app_default", "Labels": {"a": "b"}});
         assert!(!uses_overlay(&world, &plain));
-        world.apply(Command::RaiseFeatureLevel {
-            level: NEWER_SETTINGS,
-        });
         let policy = Policy {
             default_network_driver: NetworkDriver::Overlay,
             ..Policy::default()

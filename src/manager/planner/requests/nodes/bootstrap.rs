@@ -232,7 +232,7 @@ mod tests {
             endpoint: format!("tcp://10.0.0.{number}:2375"),
             address: None,
         };
-        let level = flotilla_state::SAFE_MOVES;
+        let level = flotilla_state::FEATURE_LEVEL;
         let moved = [
             Command::RaiseFeatureLevel { level },
             add(1, "alpha"),

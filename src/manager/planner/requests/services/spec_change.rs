@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, PRE_DEPLOY, SCHEDULE, SOCKET};
+use api_compat::extensions::labels::{HOST_CONFIG, SCHEDULE};
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::ingress_spec::IngressSpec;
@@ -15,10 +15,7 @@ use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
     ServicePort, TeamName, VersionedSpec, with_replicas,
 };
-use flotilla_state::{
-    Cluster, DesiredService, REVISIONS, Refusal, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS,
-    ServiceChange,
-};
+use flotilla_state::{Cluster, DesiredService, Refusal, ServiceChange};
 
 use crate::requests::Error;
 use crate::routing::conflicts::WantedRoutes;
@@ -74,22 +71,6 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     ) -> Result<DesiredService, Error> {
         if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
             self.check_host_options(read)?;
-        }
-        if read.is_exclusive() && self.cluster.feature_level() < SAFE_MOVES {
-            return Err(Error::Conflict(format!(
-                "an older manager does not support the label {EXCLUSIVE} on services: upgrade all managers first"
-            )));
-        }
-        if read.labels.contains_key(PRE_DEPLOY) && self.cluster.feature_level() < REVISIONS {
-            return Err(Error::Conflict(format!(
-                "an older manager does not support the label {PRE_DEPLOY}: upgrade all managers first"
-            )));
-        }
-        // An older leader would give its tasks the engine's socket.
-        if read.limits_socket() && self.cluster.feature_level() < SCOPED_SOCKETS {
-            return Err(Error::Conflict(format!(
-                "an older manager does not support the label {SOCKET}: upgrade all managers first"
-            )));
         }
         let networks = networks_of(&read.task);
         self.check_networks_exist(&networks)?;
@@ -147,18 +128,11 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         let mut wanted = self.wanted(text, &read, &service.name, Some(&service.spec))?;
         wanted.registry_auth = given.or(known);
         Ok(match changed(service, &read, wanted) {
-            ServiceChange::Settings(wanted) if self.is_unchanged(service, &wanted) => {
+            ServiceChange::Settings(wanted) if is_unchanged(service, &wanted) => {
                 ServiceChange::Unchanged(wanted)
             }
             change => change,
         })
-    }
-
-    /// Returns true if a spec means the same as the service's, however it is written.
-    fn is_unchanged(&self, service: &Service, wanted: &DesiredService) -> bool {
-        let specs = (service.spec.read(), ServiceSpec::parse(&wanted.spec));
-        self.cluster.feature_level() >= SAFE_UPDATES
-            && matches!(specs, (Ok(old), Ok(new)) if old == new)
     }
 
     /// Refuses a network that was removed after its name was resolved, or after the previous spec was replaced.
@@ -380,13 +354,19 @@ fn completed(spec: &str, read: &ServiceSpec, name: &str) -> Result<String, Error
     stored_spec::completed(spec, read, name).map_err(|error| Error::Conflict(error.message))
 }
 
+/// Returns true if a spec means the same as the service's, however it is written.
+fn is_unchanged(service: &Service, wanted: &DesiredService) -> bool {
+    let specs = (service.spec.read(), ServiceSpec::parse(&wanted.spec));
+    matches!(specs, (Ok(old), Ok(new)) if old == new)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
     use crate::view::testing::World;
-    use flotilla_state::{Command, FEATURE_LEVEL};
+    use flotilla_state::Command;
 
     fn spec(image: &str, targets: &[u16]) -> String {
         let ports: Vec<_> = targets.iter().map(|it| json!({"TargetPort": it})).collect();
@@ -405,9 +385,6 @@ mod tests {
     #[test]
     fn an_update_keeps_its_ports_and_replaces_tasks_only_if_it_must() {
         let mut world = World::new(1);
-        world.apply(Command::RaiseFeatureLevel {
-            level: FEATURE_LEVEL,
-        });
         world.apply(Command::SetSwarm {
             spec: "{}".to_owned(),
             version: None,

@@ -8,7 +8,7 @@ use flotilla_model::{
     NodeId, Placement, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy,
     TeamName,
 };
-use flotilla_state::{Cluster, OWNERS};
+use flotilla_state::Cluster;
 
 use super::ingress::substitute_ports;
 use crate::scheduler::Unplaceable;
@@ -228,7 +228,7 @@ pub fn adopted_ports(
     placement: &Placement,
     wanted: &Create<'_>,
 ) -> Vec<PortClaim> {
-    let has_owners = cluster.feature_level() >= OWNERS && cluster.teams().next().is_some();
+    let has_owners = cluster.teams().next().is_some();
     if has_owners && placement.create_spec_id.is_none() && placement.ports.is_empty() {
         waiting(port_claims(wanted))
     } else {

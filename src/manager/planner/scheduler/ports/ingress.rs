@@ -7,7 +7,7 @@ use api_compat::containers::create::{Create, HostPort, PortChoice};
 use api_compat::extensions::ingress::IngressPort;
 use api_compat::extensions::labels::is_service_group;
 use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RequestId};
-use flotilla_state::{OWNERS, Reservation};
+use flotilla_state::Reservation;
 
 use super::host::{Number, Publisher, address};
 use crate::scheduler::ports::host;
@@ -49,7 +49,7 @@ pub(crate) fn share_ports(
         let (Some(number), Some(claim)) = (number, claim_of(requested, protocol, ports)) else {
             return Vec::new();
         };
-        substitute(view, claim, number);
+        substitute(claim, number);
         shared.push(Number {
             key: binding.key.to_string(),
             index: Some(binding.index),
@@ -121,15 +121,15 @@ pub fn substitute_held_ports(view: &View<'_>, reserved: &mut Reservation, random
                 random,
             )
         {
-            substitute(view, &mut ports[at], number);
+            substitute(&mut ports[at], number);
         }
     }
 }
 
-fn substitute(view: &View<'_>, claim: &mut PortClaim, number: u16) {
+fn substitute(claim: &mut PortClaim, number: u16) {
     let requested = std::mem::replace(&mut claim.port.number, number);
     claim.origin = PortOrigin::Chosen;
-    claim.substitutes = Some(requested).filter(|_| view.cluster.feature_level() >= OWNERS);
+    claim.substitutes = Some(requested);
 }
 
 fn can_be_substituted(claim: &PortClaim) -> bool {

@@ -9,8 +9,8 @@ use api_compat::json::view::View as Json;
 use flotilla_model::{
     AdoptedIngress, ContainerIngress, Placement, PortClaim, PortOrigin, PublishedPort,
 };
+use flotilla_state::Cluster;
 use flotilla_state::task_ports::{self, TaskPort};
-use flotilla_state::{Cluster, DEPLOYS};
 
 use super::host::{self, Publisher, Random};
 use crate::routing::{are_encrypted, conflicts};
@@ -120,7 +120,7 @@ pub fn adopted_ingress(
     placement: &Placement,
     inspect: &[u8],
 ) -> Option<Box<AdoptedIngress>> {
-    if placement.create_spec_id.is_some() || cluster.feature_level() < DEPLOYS {
+    if placement.create_spec_id.is_some() {
         return None;
     }
     let label = Json::parse(inspect)

@@ -405,7 +405,7 @@ mod tests {
 
     use super::*;
     use crate::view::testing::{World, node, reservation};
-    use flotilla_state::{Command, MOVES, Move};
+    use flotilla_state::{Command, Move};
 
     #[test]
     fn move_off_an_unreachable_node_ends_when_the_replacement_runs() {
@@ -420,7 +420,6 @@ mod tests {
     #[track_caller]
     fn check(is_silent: bool, runs_elsewhere: bool, expected: &str) {
         let mut world = World::new(2);
-        world.apply(Command::RaiseFeatureLevel { level: MOVES });
         world.starts(reservation(1, 1, "web", &[], &[]), json!({}));
         let new = reservation(2, 2, "web", &[], &[]);
         let replaced = RequestId::from_bytes([1; 16]);

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::admin_api::Stranded;
 use flotilla_model::{NodeId, Owner, Placement, RequestId};
-use flotilla_state::VOLUME_RECOVERY;
 
 use super::{Departure, Group, Held, NodeLossPlan, Workload};
 use crate::scheduler::{Pin, Refusal, Request, Scheduler, Unplaceable, pins};
@@ -59,8 +58,6 @@ enum MoveObstacle {
     /// There is only one candidate, and the reason already names it.
     #[error("{}", .0.reasons())]
     Unfit(Refusal),
-    #[error("task {0} would have to move too: upgrade all managers first")]
-    OldManagers(String),
     #[error("task {0} would have to move too: wait until its job has finished")]
     JobTask(String),
     #[error(
@@ -274,7 +271,6 @@ fn check_tasks(
             .service(service)
             .and_then(|it| it.spec.read().ok());
         let obstacle = match spec {
-            _ if view.cluster.feature_level() < VOLUME_RECOVERY => MoveObstacle::OldManagers,
             _ if !user.holds_resources => continue,
             Some(spec) if spec.mode.is_job() => MoveObstacle::JobTask,
             _ if user.is_of_global_service() => MoveObstacle::GlobalTask,

@@ -8,7 +8,7 @@ use flotilla_model::{
     NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, Service, Task, TeamName,
 };
 use flotilla_state::task_ports::{self, TaskPort};
-use flotilla_state::{Cluster, Reservation, TASK_PORTS};
+use flotilla_state::{Cluster, Reservation};
 use jiff::SignedDuration;
 
 use crate::access::conflicts::describe;
@@ -32,7 +32,7 @@ pub(super) fn assign(
     reserved: &mut Reservation,
     random: &Random<'_>,
 ) -> Result<Vec<u8>, Unplaceable> {
-    if !spec.has_ingress_ports() || view.cluster.feature_level() < TASK_PORTS {
+    if !spec.has_ingress_ports() {
         return Ok(body);
     }
     let parse = || Body::parse(&body).map_err(|error| Unplaceable::Conflict(error.message));

@@ -5,7 +5,7 @@ use flotilla_model::generic::Counts;
 use flotilla_model::{
     ApiRange, Caller, EngineFacts, NetworkId, Owner, Policy, RequestId, RescheduleInfo, VolumeSpec,
 };
-use flotilla_state::{Command, Envelope, MOVES, Move, MoveReason, NewVolume, Reservation};
+use flotilla_state::{Command, Envelope, Move, MoveReason, NewVolume, Reservation};
 use jiff::{SignedDuration, Timestamp};
 
 use super::*;
@@ -49,7 +49,6 @@ impl Fleet {
             bodies: BTreeMap::new(),
             requests: 0,
         };
-        fleet.apply(Command::RaiseFeatureLevel { level: MOVES });
         fleet.apply(Command::SetPolicy(Policy {
             strategy,
             ..Policy::default()

@@ -69,7 +69,7 @@ fn set_ticket(exchange: &mut Exchange, id: RequestId, waited: Duration) -> Resul
     Ok(())
 }
 
-/// Returns the ticket of a create that may wait. An older manager forwards none, and would not repeat the create.
+/// Returns the ticket of a create that may wait.
 pub(super) fn ticket(
     proxy: &Proxy,
     headers: &HeaderMap,

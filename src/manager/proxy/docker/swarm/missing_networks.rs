@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use flotilla_model::{JoinedNetwork, ServiceId};
     use flotilla_planner::view::testing::{World, network};
-    use flotilla_state::{Command, DesiredService, FEATURE_LEVEL};
+    use flotilla_state::{Command, DesiredService};
 
     fn spec(targets: &[&str]) -> String {
         let networks: Vec<_> = targets.iter().map(|it| json!({"Target": it})).collect();
@@ -56,9 +56,6 @@ mod tests {
         let mut world = World::new(1);
         let id = ServiceId::from_number(1);
         let gone = network(1).to_string();
-        world.apply(Command::RaiseFeatureLevel {
-            level: FEATURE_LEVEL,
-        });
         world.apply(Command::SetSwarm {
             spec: "{}".to_owned(),
             version: None,

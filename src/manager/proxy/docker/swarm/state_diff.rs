@@ -210,9 +210,6 @@ mod tests {
     #[test]
     fn events_are_emitted_only_in_a_swarm() {
         let mut world = World::new(1);
-        world.apply(Command::RaiseFeatureLevel {
-            level: flotilla_state::FEATURE_LEVEL,
-        });
         let mut check = |command, expected: &str| {
             let before = world.cluster.clone();
             world.apply(command);

@@ -82,9 +82,8 @@ impl World {
                 policy: Policy::default(),
             },
         });
-        world.apply(Command::RaiseFeatureLevel {
-            level: flotilla_state::SAFE_UPDATES,
-        });
+        let level = flotilla_state::FEATURE_LEVEL;
+        world.apply(Command::RaiseFeatureLevel { level });
         for number in 1..=nodes {
             world.apply(Command::AddNode {
                 node: node(number),

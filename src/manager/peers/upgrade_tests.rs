@@ -1,0 +1,109 @@
+//! Upgrades of old logs, beside a peer that has only the handshake of older versions.
+
+use flotilla_state::BASE_LEVEL;
+use raft_store::{Change, FRAME_BYTES, MemberId, Message};
+use tokio_rustls::TlsAcceptor;
+
+use super::*;
+use crate::purpose::LOG_V1;
+
+/// A member that runs version 0.4.0 or an older one.
+struct OlderPeer {
+    trust: Trust,
+    address: String,
+}
+
+impl OlderPeer {
+    /// Adds it to the cluster of `machine`, with this level in its contact. It is not running.
+    async fn add(machine: &Machine, level: u32) -> Self {
+        let (_, address) = listen().await;
+        let member = ManagerId::from_bytes([7; 16]);
+        let add = Change::Add {
+            member: MemberId(*member.as_bytes()),
+            context: Contact::of(&address, level, None).write(),
+        };
+        let store = &machine.managers.store;
+        until("its own contact", || {
+            machine.managers.leader_address().is_some() && !store.status().borrow().changing
+        })
+        .await;
+        let added = store.change(vec![add], clock::deadline(TIMEOUT)).await;
+        added.expect("added");
+        let key = *machine.managers.links.keys().seal().keyring().current();
+        Self {
+            trust: Trust::new(machine.managers.trust().cluster(), key, member),
+            address,
+        }
+    }
+
+    async fn listen(&self) -> TcpListener {
+        TcpListener::bind(&self.address).await.expect("listens")
+    }
+
+    /// Accepts a link, and returns true if a Raft message arrives before it is closed.
+    async fn receives(&self, listener: &TcpListener) -> bool {
+        let config = self.trust.server(Purpose::Log, clock::now());
+        let mut config = Arc::unwrap_or_clone(config.expect("settings"));
+        config.alpn_protocols = vec![LOG_V1.to_vec()];
+        let (tcp, _) = listener.accept().await.expect("accepted");
+        let accepting = TlsAcceptor::from(Arc::new(config)).accept(tcp);
+        has_message(accepting.await.expect("a handshake")).await
+    }
+
+    /// Opens a link, and returns true if a Raft message arrives before it is closed.
+    async fn is_answered_by(&self, machine: &Machine) -> bool {
+        let config = self.trust.client(Purpose::Log, clock::now());
+        let mut config = Arc::unwrap_or_clone(config.expect("settings"));
+        config.alpn_protocols = vec![LOG_V1.to_vec()];
+        let tcp = TcpStream::connect(&machine.address).await;
+        let name = trust::server_name(Some(machine.managers.me()));
+        let connecting =
+            TlsConnector::from(Arc::new(config)).connect(name, tcp.expect("connected"));
+        has_message(connecting.await.expect("a handshake")).await
+    }
+}
+
+async fn has_message(mut stream: impl tokio::io::AsyncRead + Unpin) -> bool {
+    let read = tokio::time::timeout(TIMEOUT, Message::read(&mut stream, FRAME_BYTES)).await;
+    matches!(read.expect("a message or the end"), Ok(Some(_)))
+}
+
+fn level(machine: &Machine) -> u32 {
+    machine.managers.store.view().feature_level()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_log_is_raised_only_while_no_older_manager_runs() {
+    let machine = Machine::start(directory(), None).await;
+    found_at(&machine, 9).await;
+    let peer = OlderPeer::add(&machine, 9).await;
+    let stopped = machine.stop().await;
+
+    let listener = peer.listen().await;
+    let ((machine, ready), has_received) =
+        tokio::join!(Machine::try_start(stopped, None), peer.receives(&listener));
+    let refused = ready.expect_err("a mixed cluster").to_string();
+    assert!(refused.contains(&peer.address), "{refused}");
+    assert!(refused.contains("stop all managers"), "{refused}");
+    assert!(!has_received);
+    assert_eq!(level(&machine), 9);
+    let stopped = machine.stop().await;
+    drop(listener);
+
+    let machine = Machine::start(stopped, None).await;
+    assert_eq!(level(&machine), BASE_LEVEL);
+
+    // The older manager returns.
+    assert!(!peer.is_answered_by(&machine).await);
+    assert!(!peer.receives(&peer.listen().await).await);
+    commit(&[&machine], Command::RotateJoinToken { generation: 1 }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn version_0_4_gets_raft_messages() {
+    let machine = Machine::start(directory(), None).await;
+    found(&machine).await;
+    let peer = OlderPeer::add(&machine, BASE_LEVEL).await;
+    assert!(peer.is_answered_by(&machine).await);
+    assert!(peer.receives(&peer.listen().await).await);
+}
