@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::client::{Docker, Output};
+use crate::cluster::words;
 use crate::{install, process};
 
 /// The commit of version 0.1.0.
@@ -15,11 +17,23 @@ pub const V0_1_0: &str = "3f221b0";
 pub const V0_2_0: &str = "dae70c0";
 /// The commit of version 0.3.0.
 pub const V0_3_0: &str = "b0b89726";
+/// The commit of version 0.4.0.
+pub const V0_4_0: &str = "5583b248";
+/// The commit of the last release, the only one from which a rolling upgrade works.
+pub const LAST: &str = V0_4_0;
 /// The commits of all releases.
-pub const ALL: [&str; 3] = [V0_1_0, V0_2_0, V0_3_0];
+pub const ALL: [&str; 4] = [V0_1_0, V0_2_0, V0_3_0, V0_4_0];
 
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Runs `flotilla <line>` of a commit, with this docker CLI and its endpoint.
+pub fn run(commit: &str, docker: &Docker, line: &str) -> Result<Output> {
+    let mut command = Command::new(program(commit)?);
+    docker.point(&mut command)?;
+    command.env("FLOTILLA_HOST", docker.endpoint());
+    docker.finish(command.args(words(line)), b"")
+}
 
 /// Returns the program of a commit: the one in `$FLOTILLA_BIN_<commit>`, or else one that is built from the
 /// repository's history and kept in the lab directory. The build takes many minutes.

@@ -21,7 +21,7 @@ use integration::harness::{self, Case, Suite, case};
 use integration::lab::{Lab, Spec};
 use integration::managers::{Cut, Managers, SETTLE_TIMEOUT};
 use integration::small_disk::SmallDisk;
-use integration::wait;
+use integration::{releases, wait};
 
 use workload::{Numbers, Work};
 
@@ -128,7 +128,16 @@ fn cases() -> Vec<Case> {
             "a_manager_starts_on_released_encrypted_data",
             stored_data::encrypted_manager,
         ),
-        case("a_released_repository_is_restored", stored_data::repository),
+        case(
+            "a_manager_starts_on_released_projects",
+            stored_data::projects,
+        ),
+        case("a_released_repository_of_0_3_0_is_restored", |lab| {
+            stored_data::repository(lab, releases::V0_3_0)
+        }),
+        case("a_released_repository_of_0_4_0_is_restored", |lab| {
+            stored_data::repository(lab, releases::V0_4_0)
+        }),
         case(
             "followers_build_return_and_vouch_for_nodes",
             operator::followers,

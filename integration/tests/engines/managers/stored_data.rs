@@ -163,11 +163,39 @@ pub(crate) fn encrypted_manager(_: &Lab) -> Result<()> {
     })
 }
 
-/// A new cluster restores a volume from a repository that version 0.3.0 wrote.
-pub(crate) fn repository(lab: &Lab) -> Result<()> {
+/// A manager shows the users and revisions of version 0.4.0, and continues its audit log.
+pub(crate) fn projects(_: &Lab) -> Result<()> {
+    in_empty_network(|| {
+        let listen = ["--listen=tcp://0.0.0.0:2380", "--advertise=127.0.0.1:2380"];
+        let mut manager = manager_on(releases::V0_4_0, "manager-0", &listen)?;
+        manager.start_again()?;
+        keys::command(&manager, "user add added --role viewer")?.ok()?;
+        for (line, parts) in [
+            ("user ls", ["alice", "bob", "added"]),
+            (
+                "history blog",
+                ["web: created", "files", "variable VERSION"],
+            ),
+            (
+                "history mail",
+                ["mail_worker: created", "secrets", "variable VERSION"],
+            ),
+            ("audit", ["carol", "mail", "added"]),
+        ] {
+            let output = keys::command(&manager, line)?;
+            ensure!(output.stderr.is_empty(), "{output:?}");
+            let output = output.ok()?;
+            parts.into_iter().try_for_each(|part| has(&output, part))?;
+        }
+        Ok(())
+    })
+}
+
+/// A new cluster restores a volume from a repository that a release wrote.
+pub(crate) fn repository(lab: &Lab, release: &str) -> Result<()> {
     let host = lab.host(0);
-    let path = "srv/released-repository";
-    unpack(releases::V0_3_0, "repository", &host.dir().join(path))?;
+    let path = format!("srv/repository-{release}");
+    unpack(release, "repository", &host.dir().join(&path))?;
     let cluster = Cluster::of(&[host.tcp()], &[])?;
     let password = cluster.manager.data().with_file_name("password");
     fs::write(&password, "not a real password")?;

@@ -8,12 +8,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use flotilla_keeper_decisions::directories::{Found, Record};
+use flotilla_keeper_decisions::leases::{Epochs, Holders};
 use proptest::prelude::*;
+use serde::de::DeserializeOwned;
+use tempfile::TempDir;
 
 use super::scrub::{check_manifest, scrub};
 use super::store::{INODE, Offer, Store, TREE};
 use crate::backup::checksum::Checksum;
 use crate::error::Error;
+use crate::host::watchdog::Writers;
 use crate::host::{clock, files};
 use crate::tree::manifest::Reader;
 use crate::tree::tests::{Fixture, content, describe, rounds};
@@ -373,35 +378,72 @@ fn a_stored_journal_is_applied() {
     assert_eq!(checksum.text(), "3afa760278c47a30deab5938580475ec");
 }
 
-/// The fixture of version 0.3.0 has the copy of a running cluster's volume.
+/// Version 0.3.0 did not verify its copies.
 #[test]
-fn a_released_copy_is_complete_and_can_be_promoted() {
+fn a_copy_of_0_3_0_is_complete_and_can_be_promoted() {
+    assert_released_copy("b0b89726", false);
+}
+
+#[test]
+fn a_copy_of_0_4_0_is_complete_and_can_be_promoted() {
+    assert_released_copy("5583b248", true);
+}
+
+/// With these records, a new keeper knows its volume's directory, continues its lease, and can freeze its writers.
+#[test]
+fn the_records_of_0_4_0_are_read() {
+    fn load<T: DeserializeOwned>(directory: &TempDir, name: &str) -> T {
+        files::load(&directory.path().join(name)).unwrap().unwrap()
+    }
+    let standby = unpack("5583b248", "standby.tar");
+    let store = Store::open(standby.path().to_owned(), IdMap::default()).unwrap();
+    let copy = store.generations().remove("data").unwrap().unwrap();
+
+    let primary = unpack("5583b248", "primary.tar");
+    let found = Found {
+        outer: copy.identity.clone(),
+        inner: "1540708 1799165354591927322".to_owned(),
+    };
+    let record: Record = load(&primary, "directories/data.json");
+    assert!(!record.is_replaced(&found));
+    assert_eq!(record.identity(&found), copy.identity);
+
+    let epochs: Epochs = load(&primary, "epochs.json");
+    assert_eq!(epochs["data"], copy.pairing);
+    assert_eq!(load::<Epochs>(&standby, "grants.json"), epochs);
+    let (_boot, holders): (String, Holders) = load(&primary, "renewals.json");
+    assert!(holders.contains_key("data"));
+    let (_boot, writers): (String, Writers) = load(&primary, "writers.json");
+    assert_eq!(writers["data"][0].name, "db");
+}
+
+/// Unpacks a keeper's volume from the fixture of a release.
+fn unpack(release: &str, volume: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let fixture = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../manager/peers/tests/stored/b0b89726.tar.gz"
+    let fixture = format!(
+        "{}/../../manager/peers/tests/stored/{release}.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
     );
-    for archive in [fixture, "standby.tar"] {
+    for archive in [&fixture, volume] {
         let mut tar = std::process::Command::new("tar");
         tar.args(["--numeric-owner", "-xpf", archive]);
         assert!(tar.current_dir(&directory).status().unwrap().success());
     }
+    directory
+}
+
+/// The fixture of a release has the copy of a running cluster's volume.
+fn assert_released_copy(release: &str, is_verified: bool) {
+    let directory = unpack(release, "standby.tar");
     let store = Store::open(directory.path().to_owned(), IdMap::default()).unwrap();
     store.complete_commits().unwrap();
-    let pairing = store.generations()["data"].as_ref().unwrap().pairing;
-    assert_eq!(
-        store.generations()["data"]
-            .as_ref()
-            .unwrap()
-            .health
-            .verified,
-        None
-    );
+    let generation = store.generations().remove("data").unwrap().unwrap();
+    assert_eq!(generation.health.verified.is_some(), is_verified);
     // Only root can unpack the owners, which a scrub compares.
     let is_root = rustix::process::geteuid().is_root();
     assert_eq!(scrub(&store, "data", &|| true).is_ok(), is_root);
     let numbers = String::from_iter((1..=20_000).map(|number| format!("{number}\n")));
-    let promoted = store.consume("data", pairing, |copy| {
+    let promoted = store.consume("data", generation.pairing, |copy| {
         for name in ["a/numbers", "hard", "soft"] {
             assert!(fs::read_to_string(copy.join(TREE).join(name))? == numbers);
         }

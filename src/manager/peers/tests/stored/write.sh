@@ -1,18 +1,22 @@
 #!/usr/bin/env bash
 # Writes the fixture of a release: runs that release on the engines of a lab, and packs its data directories.
-#   src/manager/peers/tests/stored/write.sh 3f221b0|dae70c0|b0b89726 PROGRAM
-# PROGRAM is the `flotilla` built from that commit. Needs root, `docker` 28 on the PATH, and `target/debug/lab` (or $LAB).
+#   src/manager/peers/tests/stored/write.sh 3f221b0|dae70c0|b0b89726|5583b248 PROGRAM
+# PROGRAM is the `flotilla` built from that commit. Needs root, `docker` 28 with Compose on the PATH, and
+# `target/debug/lab` (or $LAB).
 # Fixtures record what a release wrote: add one for each new release, and do not write old ones again.
 set -euo pipefail
 
 # In a network namespace of its own, the managers and the routes below reach nothing but the lab.
-[[ -v ISOLATED ]] || ISOLATED=1 exec unshare --net "$0" "$@"
+[[ -v ISOLATED ]] || ISOLATED=1 exec unshare --net --uts "$0" "$@"
 ip link set lo up
+hostname manager
 
 release=$1
 program=$(realpath "$2")
 here=$(realpath "$(dirname "$0")")
-work=$(mktemp -d)
+# The managers store the paths of bound files.
+work=/tmp/stored
+mkdir "$work"
 out=$work/out
 mkdir "$out"
 lab='' managers=()
@@ -225,6 +229,138 @@ write_b0b89726() {
     cp -a "$hosts/host2/srv/repository" "$out"
     # The archive of the fixture keeps no owners, so this has one of its own.
     tar -C "$hosts"/host2/data/volumes/flotilla-keeper*/_data --numeric-owner -cf "$out/standby.tar" copies
+}
+
+# has_revision NAME NUMBER
+has_revision() { flotilla history "$1" | grep -q "^$2 "; }
+
+# compose_up VERSION HEALTH_CHECK
+compose_up() {
+    cat >"$work/blog/compose.yaml" <<END
+services:
+  web:
+    image: busybox
+    command: [sh, -c, "echo serving version $1; exec httpd -f -h /site"]
+    environment: {VERSION: "$1"}
+    restart: always
+    stop_signal: KILL
+    volumes: [./site:/site:ro]
+    healthcheck: {test: [CMD, "$2"], interval: 1s, start_period: 1h, start_interval: 1s}
+    labels:
+      com.flotilla.route: blog.example.org
+      com.flotilla.port: "80"
+      com.flotilla.update: start-first
+      com.flotilla.drain: 1s
+      com.flotilla.on-unhealthy: restart
+    deploy:
+      placement: {constraints: [node.labels.zone==a]}
+END
+    printf 'page %s' "$1" >"$work/blog/site/index.html"
+    docker compose --project-directory "$work/blog" up -d
+}
+
+# stack_deploy VERSION PRE_DEPLOY_COMMAND OTHER_SERVICE OPTION…
+stack_deploy() {
+    cat >"$work/mail/stack.yaml" <<END
+services:
+  api:
+    image: busybox
+    command: [sleep, "86400"]
+    environment: {VERSION: "$1"}
+    stop_signal: KILL
+    secrets: [token]
+    deploy:
+      labels: {com.flotilla.pre-deploy: "$2"}
+  $3:
+    image: busybox
+    command: [sleep, "86400"]
+    stop_signal: KILL
+secrets:
+  token: {file: ./token}
+END
+    printf 'token %s' "$1" >"$work/mail/token"
+    flotilla stack deploy -c "$work/mail/stack.yaml" --resolve-image never "${@:4}" mail
+}
+
+has_alert() { [[ $(flotilla alerts) == *"$1"* ]]; }
+
+has_container() { [[ $(docker ps -q "$@") ]]; }
+
+write_5583b248() {
+    start_lab --hosts 1 --tls 1
+    local hosts
+    hosts=$(sed -n 's/^logs and data: //p' "$work/lab")
+    cp -r "$(sed -n 's/^for TLS: --engine-tls //p' "$work/lab")" "$work/tls"
+    serve 0 --listen tcp://0.0.0.0:2380 --advertise 127.0.0.1:2380 --entry-point-address 127.0.0.10 --cluster-name stored \
+        --engine "alpha=${engines[0]}" --engine "beta=${engines[1]}?tls=$work/tls"
+    for node in alpha beta; do has_status "$node" ready; done
+    docker swarm init
+    flotilla node update alpha --label-add zone=a
+    flotilla settings keep-revisions=5 create-wait=20s
+
+    flotilla team create shop --memory 2g --allow image:busybox --allow ports:8000-8099
+    flotilla user add alice --role deployer --team shop
+    flotilla user add bob --role viewer
+    flotilla user add carol --role operator
+    flotilla user rm carol
+    flotilla settings unlisted-users=refuse
+    run alpha cart -m 64m -p 8000:80
+    flotilla owner set shop container/cart
+    run beta watcher -v /var/run/docker.sock:/var/run/docker.sock -l com.flotilla.socket=discovery
+
+    docker network create -d overlay --opt encrypted --attachable private
+    run alpha member --network private
+    mkdir "$work/config"
+    printf '{"auths": {"registry.example.org": {"auth": "%s"}}}' "$(printf 'ci:not a real password' | base64)" >"$work/config/config.json"
+    docker --config "$work/config" service create -d --no-resolve-image --with-registry-auth --name idle --replicas 0 \
+        registry.example.org/idle
+
+    mkdir "$work/seed"
+    printf 'seeded' >"$work/seed/first"
+    run alpha editor -v "$work/seed:/seed"
+    printf 'pushed' >"$work/seed/second"
+    flotilla files push "$work/seed"
+
+    docker volume create alpha/moved
+    flotilla volume move moved beta
+    # This raises an alert.
+    if docker run --name greedy -m 8m --memory-swap 8m busybox tail /dev/zero; then return 1; fi
+
+    RESTIC_PASSWORD='not a real password' flotilla volume repository --create beta:/srv/repository
+    docker volume create --label keep=yes alpha/data
+    docker run -d --name db --stop-signal KILL -v data:/data busybox sleep 86400
+    docker exec db sh -c 'cd /data && mkdir a && seq 20000 >a/numbers && ln a/numbers hard && ln -s a/numbers soft &&
+        chown 12:34 a/numbers && chmod 640 a/numbers'
+    flotilla volume protect data --backup 1h --replica 2s --failover auto
+    await has_copy
+    await flotilla volume backup data
+
+    mkdir -p "$work/blog/site" "$work/mail"
+    for version in 1 2; do
+        compose_up "$version" true
+        await has_revision blog "$version"
+        stack_deploy "$version" true worker
+    done
+    # The new container exits, so this deploy is rolled back.
+    if compose_up '3; exit 3' false; then return 1; fi
+    await prints 1 sh -c 'docker ps -aq -f name=blog-web | wc -l'
+
+    # Neither ends: the pre-deploy command keeps running, and the new container never becomes healthy.
+    stack_deploy 3 'sleep 86400' sender --prune --detach --timeout 24h
+    await has_container -f name=mail_api-pre-deploy
+    await has_container -f name=mail_sender
+    compose_up 4 false &
+    await has_container -f name=blog-web-1 -f health=starting
+    await has_alert OomKill
+    sleep 10
+    list_containers
+    flotilla backup "$out/backup"
+    kill -STOP "${managers[0]}"
+    cp -r "$work/manager-0" "$out"
+    cp -a "$hosts/host2/srv/repository" "$out"
+    # The archive of the fixture keeps no owners, so these have their own.
+    tar -C "$hosts"/host1/data/volumes/flotilla-keeper*/_data --numeric-owner --exclude '*-stages' -cf "$out/primary.tar" .
+    tar -C "$hosts"/host2/data/volumes/flotilla-keeper*/_data --numeric-owner -cf "$out/standby.tar" .
 }
 
 "write_$release"
