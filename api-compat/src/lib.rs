@@ -19,32 +19,3 @@ pub mod volumes;
 
 pub use protocol::error::ApiError;
 pub use protocol::version::ApiVersion;
-
-// Aliases for compatibility with released module paths.
-#[doc(hidden)]
-pub use self::{
-    containers::{
-        compose, create, dns as container_dns, features, inspect, last_known, list_filter,
-        list_item as container_item, published_ports as published, recreate, resources as claim,
-        restart_policy, status as container_status,
-    },
-    extensions::{
-        affinity, constraint, dns_names as asked_names, generic_resources as generic, ingress,
-        internal_objects, label_warnings, labels, original_request as requested, policies,
-        values as lenient,
-    },
-    go::{duration as duration_text, glob, timestamp},
-    images::{
-        distribution, inspect as image_inspect, list as image_list, platform, progress,
-        reference as image_ref,
-    },
-    json::{edit as json_edit, view as json_view},
-    networks::{
-        create as network_create, list as network_list, members as network_members,
-        overlay as network_overlay,
-    },
-    protocol::{error, filters, headers, lines, older_client, query, route, stream, version},
-    swarm::task_logs,
-    system::{disk_usage, event, info},
-    volumes::{create as volume_create, labels as volume_labels, list as volume_list},
-};

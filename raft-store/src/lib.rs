@@ -54,6 +54,3 @@ pub use crate::store::{
     WaitError,
 };
 pub use crate::transport::{NoTransport, Transport};
-
-#[doc(hidden)]
-pub use crate::{NoTransport as Nowhere, QueueSlot as Place, RandomAccessFile as Bytewise};

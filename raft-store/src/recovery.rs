@@ -177,11 +177,6 @@ impl<M: Machine> Survivor<M> {
             ..Write::default()
         })
     }
-
-    #[doc(hidden)]
-    pub fn go_on_alone(self, disk: &mut impl Disk) -> io::Result<()> {
-        self.force_new_cluster(disk)
-    }
 }
 
 #[cfg(test)]

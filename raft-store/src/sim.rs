@@ -36,9 +36,6 @@ pub fn decode(body: Bytes) -> Decoded {
 #[derive(Debug, Clone)]
 pub struct SeededRng(u64);
 
-#[doc(hidden)]
-pub use SeededRng as Dice;
-
 impl SeededRng {
     /// Creates a generator. The same seed gives the same sequence.
     pub fn new(seed: u64) -> Self {
@@ -52,11 +49,6 @@ impl SeededRng {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         mixed ^ (mixed >> 31)
-    }
-
-    #[doc(hidden)]
-    pub fn roll(&mut self) -> u64 {
-        self.next_u64()
     }
 
     /// Returns a number in `0..end`. `end` must not be zero.
@@ -150,11 +142,6 @@ impl SimulatedFile {
     /// Allows this many more writes before the disk is full. `None` removes the limit.
     pub fn set_write_limit(&self, writes: Option<u64>) {
         self.with(|state| state.writes_left = writes);
-    }
-
-    #[doc(hidden)]
-    pub fn set_room(&self, writes: Option<u64>) {
-        self.set_write_limit(writes);
     }
 
     /// Cuts the power after this many more writes, syncs and resizes. Later ones fail.

@@ -358,10 +358,6 @@ fn time(text: &str) -> Option<Timestamp> {
         .filter(|_| !text.starts_with("0001-01-01T00:00:00"))
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{RenderOptions as ShownAs, with_cluster_ids as with_our_ids};
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -610,10 +610,6 @@ fn rewrite_network_ids<'a>(
     }
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{ItemFields as Head, RenderOptions as ShownAs};
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -83,10 +83,6 @@ fn count_cpus(set: &str) -> u64 {
     seen.len() as u64
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::ResourceRequest as Claim;
-
 #[cfg(test)]
 mod tests {
     use super::*;

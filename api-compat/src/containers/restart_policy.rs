@@ -154,12 +154,6 @@ impl<'de> Deserialize<'de> for RestartPolicy {
     }
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{
-    ParseRestartPolicyError as NoPolicy, from_inspect as kept_in, set_in_inspect as shown_in,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -172,10 +172,6 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("texts are JSON")
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{RequestedDns as AskedNames, name_server_count as own_servers};
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

@@ -240,13 +240,6 @@ pub fn check_declared(key: &str, value: &str) -> Result<(), ApiError> {
     )))
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{
-    GenericRequests as Wishes, advertised as offered, check_declared as check_stated,
-    declared as stated,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -440,10 +440,6 @@ pub(crate) fn all_match(filters: &Filters, key: &str, labels: Option<View<'_>>) 
     })
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{COMPOSE_PROJECT as GROUP, PLACEHOLDER_IMAGE as NOTHING};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -78,10 +78,6 @@ fn platform(image: View<'_>) -> Option<String> {
     })
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::DistributionInspect as Described;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -123,11 +123,6 @@ impl ImageQuery {
         self.live
     }
 
-    #[doc(hidden)]
-    pub fn asks_for_more(&self) -> bool {
-        self.needs_live_query()
-    }
-
     /// Returns the values of `before`.
     pub fn before(&self) -> impl Iterator<Item = &str> {
         self.filters.get("before")
@@ -435,10 +430,6 @@ fn array(strings: impl IntoIterator<Item = impl AsRef<str>>) -> String {
         .collect();
     format!("[{}]", quoted.join(","))
 }
-
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{BuildTime as Built, TagIndex as Known};
 
 #[cfg(test)]
 mod tests {

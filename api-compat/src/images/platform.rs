@@ -50,10 +50,6 @@ fn architecture(name: &str) -> &str {
     }
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::parse as asked;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -337,13 +337,6 @@ fn rank(status: &str) -> Option<u8> {
     })
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{
-    equal_ignoring_digits as say_the_same, group_by_message as each_once,
-    is_layer_or_error as is_of_a_layer_or_an_error,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;

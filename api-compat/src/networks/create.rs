@@ -448,10 +448,6 @@ fn ipam_errors(config: View<'_>) -> Vec<String> {
     errors
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{render_pending as shown, with_cluster_id as with_our_id};
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -118,11 +118,6 @@ impl NetworkQuery {
         self.filters.get("dangling").next().is_some()
     }
 
-    #[doc(hidden)]
-    pub fn asks_for_use(&self) -> bool {
-        self.needs_live_query()
-    }
-
     /// Returns true for unused networks only, false for used ones only, and `None` for both.
     pub fn dangling(&self) -> Option<bool> {
         let selector = self.filters.get("dangling").next()?;

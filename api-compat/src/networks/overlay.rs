@@ -250,13 +250,6 @@ pub fn render(
     Ok(String::from_utf8_lossy(&edit.finish()).into_owned())
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{
-    RequestedAddresses as AskedAddresses, pin_mac_addresses as keep_hardware_addresses,
-    render as shown_crossing,
-};
-
 #[cfg(test)]
 mod tests {
     use serde_json::Value;

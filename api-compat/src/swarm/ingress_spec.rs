@@ -376,10 +376,6 @@ fn subnet(text: &str) -> Option<IpNet> {
     }
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::IngressSpec as EntrySpec;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,7 +30,3 @@ pub mod task_payloads;
 pub mod task_spec;
 pub mod task_state;
 pub mod template;
-
-// Aliases for compatibility with released module paths.
-#[doc(hidden)]
-pub use self::{ingress_spec as entry_spec, responses as show, stored_spec as kept};

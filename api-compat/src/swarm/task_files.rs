@@ -189,10 +189,6 @@ fn target(target: &str, is_secret: bool) -> String {
     format!("/{}", parts.join("/"))
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::volume_mount as whole;
-
 #[cfg(test)]
 mod tests {
     use super::super::container_spec::Mount;

@@ -120,10 +120,6 @@ fn parts(line: &[u8]) -> (&[u8], &[u8], &[u8]) {
     }
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{LogFormat as Form, LogSource as Writer};
-
 #[cfg(test)]
 mod tests {
     use super::*;

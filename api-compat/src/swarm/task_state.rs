@@ -128,7 +128,3 @@ impl FromStr for TaskState {
             .ok_or(ParseTaskStateError)
     }
 }
-
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::ParseTaskStateError as NoTaskState;

@@ -520,10 +520,6 @@ pub fn for_version(info: &[u8], version: ApiVersion) -> Result<Vec<u8>, Malforme
     Ok(edit.finish())
 }
 
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{ClusterInfo as Pool, for_single_engine as of_one};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -199,9 +199,3 @@ fn is_exclusive(labels: &[(Cow<'_, str>, Cow<'_, str>)]) -> bool {
         key == labels::EXCLUSIVE && crate::extensions::values::boolean(value) == Some(true)
     })
 }
-
-// Aliases for compatibility with released names.
-#[doc(hidden)]
-pub use self::{
-    Dependency as Need, DependencyKind as NeedKind, EngineNetwork as Joined, PortChoice as Wanted,
-};

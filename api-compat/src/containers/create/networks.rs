@@ -30,11 +30,6 @@ impl NetworkMode<'_> {
         *self == Self::Host
     }
 
-    #[doc(hidden)]
-    pub fn is_the_hosts(&self) -> bool {
-        self.is_host()
-    }
-
     /// Returns true if the container's ports can be published.
     pub fn can_publish(&self) -> bool {
         matches!(self, Self::Default | Self::Named(_))

@@ -47,11 +47,6 @@ impl Create<'_> {
         let exposed = exposed_ports(&self.exposed).filter(|_| self.publish_all);
         exposed.filter(move |(key, ..)| !is_bound(key))
     }
-
-    #[doc(hidden)]
-    pub fn published_besides(&self) -> impl Iterator<Item = (&str, u16, &str)> {
-        self.auto_published_ports()
-    }
 }
 
 /// Parses exposed ports such as `80/tcp` into number and protocol, without duplicates. Skips invalid ones.

@@ -198,7 +198,7 @@ fn project_pin(nodes: BTreeSet<NodeId>) -> Option<Pin> {
 fn follows_project_from_host_network(wanted: &Create<'_>) -> bool {
     let mut labels = wanted.labels.iter();
     let number = labels.find(|(key, _)| key == REPLICA_NUMBER);
-    wanted.network_mode.is_the_hosts() && number.is_none_or(|(_, number)| number == "1")
+    wanted.network_mode.is_host() && number.is_none_or(|(_, number)| number == "1")
 }
 
 #[cfg(test)]

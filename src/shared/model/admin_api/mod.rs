@@ -71,14 +71,6 @@ pub use teams::{TEAMS, Team, TeamRequest};
 pub use users::{USERS, User, UserRequest};
 pub use volumes::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
 
-// Aliases for compatibility with existing clients.
-#[doc(hidden)]
-pub use self::{
-    CertificateRequest as AskCertificate, JoinTokenRequest as AskToken, LinkRequest as AskLink,
-    PlanRequest as AskPlan, RebalanceRequest as AskRebalance, RotationRequest as AskRotation,
-    VolumeMoveRequest as AskVolumeMove,
-};
-
 /// Path of the decisions about containers: `/flotilla/v1/decisions/{container}`.
 pub const DECISIONS: &str = "/flotilla/v1/decisions";
 /// Path prefix of the dashboard.

@@ -102,7 +102,7 @@ pub fn parse_body<'a>(
 
 /// Returns true if the container takes host ports for the ports that its image exposes.
 pub fn uses_exposed_ports(wanted: &Create<'_>) -> bool {
-    wanted.publish_all || wanted.network_mode.is_the_hosts()
+    wanted.publish_all || wanted.network_mode.is_host()
 }
 
 /// Returns the strategy requested by a label.

@@ -137,7 +137,7 @@ fn planned_workload(
 ) -> Workload {
     let name = planned_name(input);
     let ports = std::mem::take(&mut request.ports);
-    let (ports, hints) = match input.wanted.network_mode.is_the_hosts() {
+    let (ports, hints) = match input.wanted.network_mode.is_host() {
         true => (Vec::new(), ports),
         false => (ports, Vec::new()),
     };

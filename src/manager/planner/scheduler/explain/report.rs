@@ -19,7 +19,7 @@ pub(crate) fn to_report(
         Err(refusal) => (None, Some(refusal.to_string())),
     };
     let taken = relaxed.and_then(Refusal::ports_taken);
-    let (exposed_taken, ports_taken) = match input.wanted.network_mode.is_the_hosts() {
+    let (exposed_taken, ports_taken) = match input.wanted.network_mode.is_host() {
         true => (taken, None),
         false => (None, taken),
     };

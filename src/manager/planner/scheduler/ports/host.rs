@@ -190,7 +190,7 @@ pub fn retained_port_numbers(wanted: &Create<'_>, ports: &[PortClaim]) -> Vec<Nu
 /// Returns the host ports whose numbers the user chose. A container on its host's network publishes nothing, and its
 /// engine warns about that. Such a container may listen on the ports that it exposes, so those count instead.
 pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
-    if wanted.network_mode.is_the_hosts() {
+    if wanted.network_mode.is_host() {
         let ports = exposed_ports(&wanted.exposed);
         return ports
             .filter_map(|(_, number, protocol)| PublishedPort::on_all(protocol, number))
@@ -283,7 +283,7 @@ fn dynamic_ports<'a>(wanted: &'a Create<'_>) -> Vec<DynamicPort<'a>> {
             range,
         })
     });
-    let besides = wanted.published_besides();
+    let besides = wanted.auto_published_ports();
     let besides = besides.filter_map(|(key, private, text)| {
         Some(DynamicPort {
             key,

@@ -75,7 +75,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if let Some(own) = &own {
         hosts.retain(|host| own.among(&host.images()).next().is_some());
     }
-    let listed = if wanted.asks_for_more() {
+    let listed = if wanted.needs_live_query() {
         let call = EngineCall::get(unfiltered(&query)).at(exchange.version);
         fetch_lists(&hosts, &call).await
     } else {

@@ -36,7 +36,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         None => gather(view),
     })];
     // The cluster knows which of its own networks are in use, and a team sees no others except the builtin ones.
-    let needs_usage = wanted.asks_for_use() && team.is_none();
+    let needs_usage = wanted.needs_live_query() && team.is_none();
     // Below API version 1.28, lists name the containers in each network.
     if needs_usage || exchange.version < ApiVersion::new(1, 28) {
         let read = |body: &[u8]| serde_json::from_slice(body).map(Arc::new);
