@@ -5,7 +5,6 @@ pub mod config;
 mod command_line;
 mod completions;
 mod doctor;
-mod log_filter;
 mod manager;
 mod recover;
 #[cfg(test)]
@@ -84,7 +83,7 @@ fn serve(config: Config, build: Build) -> anyhow::Result<()> {
 }
 
 fn log_to_stderr(log: &Log) -> anyhow::Result<()> {
-    let filter = EnvFilter::builder().parse(log_filter::translate(&log.filter))?;
+    let filter = EnvFilter::builder().parse(&log.filter)?;
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())

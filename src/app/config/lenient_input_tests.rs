@@ -58,8 +58,8 @@ fn alternative_spellings_are_accepted() {
 fn a_misspelt_log_level_does_not_silence_the_log() {
     assert!(refused("--log verbose").contains("is neither a level"));
     assert_eq!(
-        config("--log flotilla::engine").log.filter,
-        "flotilla::engine"
+        config("--log flotilla_engine").log.filter,
+        "flotilla_engine"
     );
 }
 

@@ -42,7 +42,7 @@ pub enum Problem {
     #[error("the name must have 1 to 253 characters, all printable")]
     ClusterName,
     /// A single word is not a log level.
-    #[error("`{0}` {NOT_A_FILTER}: a filter looks like info,flotilla::engine=debug")]
+    #[error("`{0}` {NOT_A_FILTER}: a filter looks like info,flotilla_engine=debug")]
     LogLevel(String),
     /// A log filter is malformed.
     #[error("`{text}` {NOT_A_FILTER}: {source}")]

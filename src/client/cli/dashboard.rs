@@ -5,6 +5,7 @@
 use std::io::{self, Write};
 use std::process::Stdio;
 
+use api_compat::extensions::values;
 use clap::Args;
 use flotilla_model::admin_api::{DASHBOARD, LINKS, Link, LinkRequest, Role};
 use tempfile::NamedTempFile;
@@ -22,7 +23,7 @@ pub struct Dashboard {
     #[arg(long)]
     link: bool,
 
-    /// Role that the link grants: viewer (or look), operator (or operate) or admin (or all) [default: admin]
+    /// Role that the link grants: viewer, operator or admin [default: admin]
     #[arg(long, value_name = "ROLE", requires = "link", value_parser = role)]
     role: Option<Role>,
 
@@ -64,9 +65,9 @@ impl Dashboard {
     async fn print_link(&self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let role = self
             .read_only
-            .then_some(Role::Look)
+            .then_some(Role::Viewer)
             .or(self.role)
-            .unwrap_or(Role::All);
+            .unwrap_or(Role::Admin);
         let link: Link = client.post(LINKS, &LinkRequest { role }).await?;
         Ok(writeln!(out, "{}", link.url)?)
     }
@@ -125,13 +126,7 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
 }
 
 fn role(text: &str) -> Result<Role, &'static str> {
-    let all = [Role::Look, Role::Operate, Role::All].map(|role| (role.name(), role));
-    let by_client_role = || {
-        text.parse::<flotilla_model::ClientRole>()
-            .ok()?
-            .in_dashboard()
-    };
-    let role = api_compat::extensions::values::keyword(text, &all).or_else(by_client_role);
+    let role = values::keyword(text, &Role::ALL.map(|role| (role.name(), role)));
     role.ok_or("expected viewer, operator or admin")
 }
 
@@ -145,12 +140,14 @@ mod tests {
                 .try_get_matches_from(format!("dashboard {line}").split(' '))
                 .is_ok()
         };
-        assert!(parses("--link --role operate"));
+        assert!(parses("--link --role operator"));
         for wrong in [
             "--read-only",
             "--read-only --no-open",
-            "--role look --port 1",
-            "--link --read-only --role all",
+            "--role viewer --port 1",
+            "--link --read-only --role admin",
+            "--link --role all",
+            "--link --role deployer",
         ] {
             assert!(!parses(wrong), "{wrong}");
         }

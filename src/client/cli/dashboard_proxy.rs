@@ -55,7 +55,7 @@ impl LocalProxy {
     pub(super) fn link(&self) -> io::Result<String> {
         let visitor = Visitor {
             name: String::new(),
-            role: Role::All,
+            role: Role::Admin,
             certificate: None,
             account: None,
         };

@@ -71,7 +71,7 @@ struct Options {
     pids_limit: Option<u64>,
 
     /// Placement constraint for all its containers, such as node.labels.team==shop
-    #[arg(long, value_name = "RULE", alias = "constraint-add")]
+    #[arg(long, value_name = "RULE")]
     constraint: Vec<String>,
 
     /// Grant an exception: bind:PATH, bind:PATH/*, bind-ro:PATH, cap:NAME, ports:FIRST[-LAST], route:DOMAIN, registry:HOST,

@@ -174,9 +174,9 @@ fn buttons(id: &str, role: Role) -> Buttons<'_> {
     let mut buttons = Buttons::new(id, &actions, role);
     buttons.links.push(Source::Container(id.to_owned()).link());
     let files = Cell::text("Files").to(Place::new(id, "/").address("."));
-    buttons.links.extend((role == Role::All).then_some(files));
+    buttons.links.extend((role == Role::Admin).then_some(files));
     buttons.links.extend(
-        (role == Role::All).then(|| Cell::text("Inspect").to(link("inspect-container", id))),
+        (role == Role::Admin).then(|| Cell::text("Inspect").to(link("inspect-container", id))),
     );
     buttons
 }

@@ -70,7 +70,7 @@ pub fn page(name: &str, spec: &Value, submitted: &Query) -> Page {
     let Ok(Some(edited)) = &edited else {
         return page.fixed("form", &form);
     };
-    let mut changes = versions::changes(&spec.to_string(), &edited.to_string(), Role::All);
+    let mut changes = versions::changes(&spec.to_string(), &edited.to_string(), Role::Admin);
     // A new order of the variables replaces the tasks too.
     let [before, after] = [spec, edited].map(|it| &it["TaskTemplate"]["ContainerSpec"]["Env"]);
     let path = versions::ENVIRONMENT;

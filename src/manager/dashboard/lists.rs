@@ -186,7 +186,7 @@ fn static_list(
 
 fn inspect_link(name: &str, link: String, role: Role) -> Cell {
     Cell {
-        link: (role == Role::All).then_some(link),
+        link: (role == Role::Admin).then_some(link),
         ..Cell::text(name)
     }
 }

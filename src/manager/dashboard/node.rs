@@ -46,7 +46,7 @@ pub fn list(view: &View<'_>, search: &Search, role: Role) -> Page {
     let mut buttons = Buttons::new("", &[], role);
     buttons
         .links
-        .extend((role == Role::All).then(|| Cell::text("Add a node").to("add-node".to_owned())));
+        .extend((role == Role::Admin).then(|| Cell::text("Add a node").to("add-node".to_owned())));
     lists::filtered("Nodes", search, columns, rows)
         .fixed("buttons", &buttons)
         .moved_below("search")

@@ -105,7 +105,7 @@ pub(super) fn table(view: &View<'_>, name: &str, role: Role) -> Table {
             link("restore-revision", &format!("{}/{name}", project.kind())),
             shown.number
         );
-        let action = (role >= Role::Operate)
+        let action = (role >= Role::Operator)
             .then(|| Cell::text(format!("Roll back to {}", shown.number)).to(address));
         vec![
             Cell::text(shown.number),

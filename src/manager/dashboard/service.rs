@@ -208,7 +208,7 @@ fn buttons(service: &Service, role: Role) -> Buttons<'_> {
 
     let mut buttons = Buttons::new(&service.name, &actions, role);
     buttons.replicas = replicas.unwrap_or(0);
-    if service.previous.is_some() && role >= Role::Operate {
+    if service.previous.is_some() && role >= Role::Operator {
         buttons
             .links
             .push(Cell::text("Roll back").to(link("roll-back", &service.name)));
@@ -216,7 +216,7 @@ fn buttons(service: &Service, role: Role) -> Buttons<'_> {
     buttons
         .links
         .push(Source::Service(service.name.clone()).link());
-    if role == Role::All {
+    if role == Role::Admin {
         let links = [("Edit", "edit"), ("Inspect", "inspect-service")];
         buttons
             .links

@@ -60,7 +60,7 @@ pub(super) fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
     let now = settings(now);
     let paths: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let shown = |path: &String, settings: &Settings| match settings.get(path) {
-        Some(_) if role < Role::All && !PUBLIC.iter().any(|public| path.starts_with(*public)) => {
+        Some(_) if role < Role::Admin && !PUBLIC.iter().any(|public| path.starts_with(*public)) => {
             "(hidden)".to_owned()
         }
         value => value.cloned().unwrap_or_default(),
@@ -86,15 +86,15 @@ mod tests {
             let expected = ["TaskTemplate.ContainerSpec.Env.KEY", values[0], values[1]];
             assert_eq!(changes(&spec("old"), &spec("new"), role), [expected]);
         };
-        check(Role::All, ["old", "new"]);
-        check(Role::Operate, ["(hidden)", "(hidden)"]);
+        check(Role::Admin, ["old", "new"]);
+        check(Role::Operator, ["(hidden)", "(hidden)"]);
     }
 
     #[test]
     fn restricted_roles_see_only_public_fields() {
         let spec =
             r#"{"TaskTemplate":{"ContainerSpec":{"Args":["--password=x"],"Image":"redis"}}}"#;
-        let values: Vec<_> = changes("{}", spec, Role::Look)
+        let values: Vec<_> = changes("{}", spec, Role::Viewer)
             .into_iter()
             .map(|[_, _, now]| now)
             .collect();

@@ -24,7 +24,7 @@ pub fn page(
     let actions = Vec::from_iter(snapshots.is_ok().then_some(Action::BackUp));
     let mut buttons = Buttons::new(name, &actions, role);
     buttons.links.extend(
-        (role == Role::All).then(|| Cell::text("Inspect").to(link("inspect-volume", name))),
+        (role == Role::Admin).then(|| Cell::text("Inspect").to(link("inspect-volume", name))),
     );
     let mut headline = headline(volume, now);
     headline.lines.extend(team.map(team_line));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use flotilla_model::Digest;
+use flotilla_model::admin_api::Role;
 use flotilla_model::encryption::{NONCE_BYTES, Seal};
 use flotilla_model::files::Hasher;
 use http::header::COOKIE;
@@ -48,10 +49,13 @@ pub struct Session {
 impl Session {
     /// Returns an ID for signing out. The time of expiry, in nanoseconds, tells a user's sessions apart.
     pub fn id(&self) -> Digest {
-        Hasher::of(format!(
-            "{} {:?} {}",
-            self.expires, self.visitor.role, self.visitor.name
-        ))
+        // The log stores the IDs of ended sessions, so these words must not change.
+        let role = match self.visitor.role {
+            Role::Viewer => "Look",
+            Role::Operator => "Operate",
+            Role::Admin => "All",
+        };
+        Hasher::of(format!("{} {role} {}", self.expires, self.visitor.name))
     }
 }
 

@@ -52,7 +52,10 @@ pub fn behind_proxy(parts: &mut Parts) -> Result<Visitor, Notice> {
 /// Reads the identity headers. The role has no default: a proxy that does not set it would forward a forged one.
 fn forwarded_user(headers: &HeaderMap) -> Option<Visitor> {
     let name = single_header(headers, "x-forwarded-user")?;
-    let role = serde_json::from_value(single_header(headers, "x-flotilla-role")?.into()).ok()?;
+    let role_name = single_header(headers, "x-flotilla-role")?;
+    let role = Role::ALL
+        .into_iter()
+        .find(|role| role.name() == role_name)?;
     (1..=NAME_MAX_BYTES).contains(&name.len()).then(|| Visitor {
         name: format!("{name} (by proxy)"),
         role,

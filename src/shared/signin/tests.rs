@@ -2,6 +2,7 @@ use std::sync::Arc;
 
 use flotilla_model::admin_api::Role;
 use flotilla_model::encryption::Seal;
+use flotilla_model::files::Hasher;
 use http::request::Parts;
 use jiff::Timestamp;
 
@@ -39,7 +40,7 @@ fn admit(gate: &mut Gate, text: &str, at: i64) -> Result<String, Notice> {
 fn link(gate: &mut Gate, seed: u8) -> String {
     let visitor = Visitor {
         name: "alice".into(),
-        role: Role::Look,
+        role: Role::Viewer,
         certificate: None,
         account: None,
     };
@@ -139,14 +140,30 @@ fn cookie_allows_only_same_origin_page_requests() {
 }
 
 #[test]
+fn a_session_of_the_previous_release_keeps_its_role_and_id() {
+    for (stored, role, hashed) in [
+        ("look", Role::Viewer, "Look"),
+        ("operate", Role::Operator, "Operate"),
+        ("all", Role::Admin, "All"),
+    ] {
+        let visitor = serde_json::json!({"name": "bob", "role": stored, "certificate": null});
+        let session = serde_json::json!({"visitor": visitor, "expires": "2027-01-01T00:00:00Z"});
+        let session: Session = serde_json::from_value(session).expect("a session");
+        assert_eq!(session.visitor.role, role);
+        let id = Hasher::of(format!("2027-01-01T00:00:00Z {hashed} bob"));
+        assert_eq!(session.id(), id);
+    }
+}
+
+#[test]
 fn proxy_must_send_user_and_role() {
     let check = |text: &str| behind_proxy(&mut parts(text)).map(|visitor| visitor.role);
-    let bob = "x-forwarded-user: bob|x-flotilla-role: operate";
+    let bob = "x-forwarded-user: bob|x-flotilla-role: operator";
     let far = "sec-fetch-site: cross-site|sec-fetch-dest";
-    assert_eq!(check(&format!("POST /create|{bob}")), Ok(Role::Operate));
+    assert_eq!(check(&format!("POST /create|{bob}")), Ok(Role::Operator));
     assert_eq!(
         check(&format!("GET /|{bob}|{far}: document")),
-        Ok(Role::Operate)
+        Ok(Role::Operator)
     );
     assert_eq!(
         check(&format!("GET /|{bob}|{far}: script")),
@@ -158,9 +175,10 @@ fn proxy_must_send_user_and_role() {
     );
     for wrong in [
         "x-forwarded-user: bob",
-        "x-forwarded-user: |x-flotilla-role: all",
+        "x-forwarded-user: |x-flotilla-role: admin",
         "x-forwarded-user: bob|x-flotilla-role: root",
-        &format!("x-flotilla-role: all|{bob}"),
+        "x-forwarded-user: bob|x-flotilla-role: all",
+        &format!("x-flotilla-role: admin|{bob}"),
     ] {
         assert_eq!(
             check(&format!("GET /|{wrong}")),

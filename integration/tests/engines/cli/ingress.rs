@@ -412,7 +412,7 @@ fn range(lab: &Lab) -> Result<()> {
 fn three(lab: &Lab, port: u16) -> Result<Cluster> {
     let cluster = Cluster::of(
         &lab.endpoints(),
-        &["--log=info,flotilla::balance::tcp=debug"],
+        &["--log=info,flotilla_balancer=debug,flotilla_ingress=debug"],
     )?;
     // The container outlives its server.
     let server = "sh -c 'hostname >/tmp/index.html; httpd -p 80 -h /tmp; exec sleep 600'";

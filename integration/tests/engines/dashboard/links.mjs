@@ -69,7 +69,7 @@ await run({
   },
 
   async "a link gives its role and no more"() {
-    for (const [flags, ...wanted] of [["--read-only", 403, 403], ["--role operate", 200, 403], ["", 200, 200]]) {
+    for (const [flags, ...wanted] of [["--read-only", 403, 403], ["--role operator", 200, 403], ["", 200, 200]]) {
       const me = await signIn(flags);
       assert.deepEqual([await post(me, "restart-container"), await post(me, "stop-container")], wanted, flags);
       assert.equal((await me.open("inspect-container?name=nosy")).status(), wanted[1]);

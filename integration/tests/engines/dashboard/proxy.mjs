@@ -21,19 +21,19 @@ async function status(client, path, headers, form) {
 
 await run({
   async "nobody else comes in, not even with a certificate of the same authority"() {
-    assert.equal(await status("proxy", "/", bob("look")), 200);
-    await assert.rejects(status("other", "/", bob("look")));
-    await assert.rejects(status(null, "/", bob("look")));
+    assert.equal(await status("proxy", "/", bob("viewer")), 200);
+    await assert.rejects(status("other", "/", bob("viewer")));
+    await assert.rejects(status(null, "/", bob("viewer")));
     await assert.rejects(lab("flotilla dashboard --link"), /a proxy signs people in/);
   },
 
   async "the proxy says who may do what"() {
     const create = (headers) => status("proxy", "/create", headers, "name=made&image=busybox&command=sleep+600");
     assert.equal(await status("proxy", "/", {}), 403);
-    assert.equal(await status("proxy", "/containers/json", bob("all")), 404);
-    assert.equal(await create(bob("operate")), 403);
-    assert.equal(await create({ ...bob("all"), "Sec-Fetch-Site": "cross-site" }), 403);
-    assert.equal(await create(bob("all")), 303);
+    assert.equal(await status("proxy", "/containers/json", bob("admin")), 404);
+    assert.equal(await create(bob("operator")), 403);
+    assert.equal(await create({ ...bob("admin"), "Sec-Fetch-Site": "cross-site" }), 403);
+    assert.equal(await create(bob("admin")), 303);
     assert.equal(await lab("docker ps --format {{.Names}}"), "made");
   },
 });

@@ -194,7 +194,7 @@ fn the_overview_has_a_card_for_each_node() {
     let used = |node| (node == id(1)).then_some(Resources::new(500_000_000, GIB));
     let page =
         shop().view(|view| overview::page(view, &Search::default(), &[], Some(&[loss()]), &used));
-    check_text("overview", &page.html("test", Role::All, "live?page="));
+    check_text("overview", &page.html("test", Role::Admin, "live?page="));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_down_node_shows_why_nothing_is_rescheduled() {
         let node = view.cluster.node(id(2)).unwrap();
         let problem = Problem::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
         let page = overview::page(view, &Search::default(), &[problem], None, &|_| None);
-        let html = page.html("test", Role::Look, "");
+        let html = page.html("test", Role::Viewer, "");
         assert!(html.contains("; rescheduling is paused"), "{html}");
     });
 }
@@ -263,16 +263,19 @@ fn service_page_shows_progress() {
                 role,
             )
         };
-        check("service", &page(Role::All));
+        check("service", &page(Role::Admin));
         let forms = |role| page(role).html("test", role, "").matches("<form").count();
-        assert_eq!([Role::Look, Role::Operate, Role::All].map(forms), [0, 2, 3]);
+        assert_eq!(
+            [Role::Viewer, Role::Operator, Role::Admin].map(forms),
+            [0, 2, 3]
+        );
         let offers_rollback = |role| {
             page(role)
                 .html("test", role, "")
                 .contains("roll-back?name=api")
         };
         assert_eq!(
-            [Role::Look, Role::Operate].map(offers_rollback),
+            [Role::Viewer, Role::Operator].map(offers_rollback),
             [false, true]
         );
         check("services", &lists::services(view, &Search::default()));
@@ -285,7 +288,7 @@ fn containers_and_their_project_are_shown() {
         let web = &view.inventory.named("shop-web-1")[0];
         check(
             "container",
-            &container::page(view, web, &Ok(decision()), String::new(), Role::All),
+            &container::page(view, web, &Ok(decision()), String::new(), Role::Admin),
         );
         let shop = Project::find(view, "shop").unwrap();
         check(
@@ -295,7 +298,7 @@ fn containers_and_their_project_are_shown() {
                 "shop",
                 &[],
                 "no mail server".to_owned(),
-                Role::Operate,
+                Role::Operator,
             ),
         );
         check("projects", &lists::projects(view, &Search::default()));
@@ -310,8 +313,11 @@ fn containers_and_their_project_are_shown() {
 fn node_page_previews_failure() {
     shop().view(|view| {
         let host = view.cluster.node(id(2)).unwrap();
-        check("node", &node::page(view, host, None, Role::All));
-        check("what-if", &node::what_if(host, &loss(), &loss(), Role::All));
+        check("node", &node::page(view, host, None, Role::Admin));
+        check(
+            "what-if",
+            &node::what_if(host, &loss(), &loss(), Role::Admin),
+        );
     });
 }
 
@@ -338,8 +344,8 @@ fn create_form_previews_placement() {
 fn api_responses_render_as_lists() {
     let search = &Search::default();
     let items = json!([{"Id": "0123456789abcdef", "Name": "data", "RepoTags": ["nginx:1"], "Size": GIB, "Driver": "local", "Scope": "local"}]);
-    check("images", &lists::images(&items, search, Role::All));
-    check("networks", &lists::networks(&items, search, Role::Look));
+    check("images", &lists::images(&items, search, Role::Admin));
+    check("networks", &lists::networks(&items, search, Role::Viewer));
     check(
         "volumes",
         &lists::volumes(
@@ -377,7 +383,7 @@ fn pages_of_a_thousand_nodes_are_small() {
                 .contains("100000 containers running on 1000 nodes")
         );
         for page in [overview, lists::containers(view, search)] {
-            let bytes = page.html("test", Role::All, "").len() + assets;
+            let bytes = page.html("test", Role::Admin, "").len() + assets;
             assert!(bytes <= 60_000, "{}: {bytes} bytes", page.title);
         }
     });

@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Renders the page for the `container` and `path` query parameters.
 pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
-    visitor.needs(Role::All)?;
+    visitor.needs(Role::Admin)?;
     let (_, container) = visitor.proxy.container(query.text("container"))?;
     let place = Place::new(query.text("container"), query.text("path"));
     let content = read(visitor, container.id, place.path.clone()).await;

@@ -51,7 +51,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
             .manager
             .view(|view| flotilla_dashboard::node::list(view, search, role))),
         "add-node" => {
-            visitor.needs(Role::All)?;
+            visitor.needs(Role::Admin)?;
             Ok(AddNode {
                 fields: query,
                 refusal: None,
@@ -67,14 +67,14 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
                 .view(|view| flotilla_dashboard::service::failed_tasks(view, &service)))
         }
         "roll-back" => {
-            visitor.needs(Role::Operate)?;
+            visitor.needs(Role::Operator)?;
             Ok(revisions::service_rollback(
                 &*find_service(visitor, name)?,
                 role,
             ))
         }
         "restore-revision" => {
-            visitor.needs(Role::Operate)?;
+            visitor.needs(Role::Operator)?;
             Ok(revisions::project_rollback(
                 name,
                 &super::actions::restore_revision(visitor, query, true).await?,
@@ -158,7 +158,7 @@ async fn alerts(visitor: &Visitor, search: &Search) -> Gathered {
 }
 
 async fn edit(visitor: &Visitor, form: &Query) -> Gathered {
-    visitor.needs(Role::All)?;
+    visitor.needs(Role::Admin)?;
     let service = find_service(visitor, form.text("name"))?;
     let inspected: Value = visitor.get(&format!("/services/{}", service.id)).await?;
     Ok(flotilla_dashboard::edit::page(
@@ -221,7 +221,7 @@ fn with_history(visitor: &Visitor, page: Page, subject: &Subject) -> Page {
 }
 
 pub(super) async fn create(visitor: &Visitor, fields: &Query, refusal: Option<&str>) -> Gathered {
-    visitor.needs(Role::All)?;
+    visitor.needs(Role::Admin)?;
     let is_service = visitor.proxy.manager.cluster().swarm().is_some();
     let form = Form {
         fields,
@@ -382,7 +382,7 @@ async fn inspect(visitor: &Visitor, screen: &str, name: &str) -> Gathered {
         _ => return Err(ApiError::page_not_found()),
     };
     // Environment variables and the options of volumes hold passwords.
-    visitor.needs(Role::All)?;
+    visitor.needs(Role::Admin)?;
     Ok(lists::inspect(name, &visitor.get(&target).await?))
 }
 

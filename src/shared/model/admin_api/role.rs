@@ -53,9 +53,9 @@ impl ClientRole {
     /// Returns the same role in the dashboard, if it has one.
     pub const fn in_dashboard(self) -> Option<Role> {
         match self {
-            Self::Admin => Some(Role::All),
-            Self::Operator => Some(Role::Operate),
-            Self::Viewer => Some(Role::Look),
+            Self::Admin => Some(Role::Admin),
+            Self::Operator => Some(Role::Operator),
+            Self::Viewer => Some(Role::Viewer),
             Self::Discovery | Self::Deployer => None,
         }
     }
@@ -79,36 +79,36 @@ impl fmt::Display for ClientRole {
 impl From<Role> for ClientRole {
     fn from(role: Role) -> Self {
         match role {
-            Role::Look => Self::Viewer,
-            Role::Operate => Self::Operator,
-            Role::All => Self::Admin,
+            Role::Viewer => Self::Viewer,
+            Role::Operator => Self::Operator,
+            Role::Admin => Self::Admin,
         }
     }
 }
 
 /// The permissions of a dashboard user. Each role includes the preceding ones.
+// A rolling upgrade needs the aliases: version 0.4.0 writes them into session cookies and requests for links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Can view workloads, scheduling decisions and logs, but not environment variables or files.
-    #[serde(alias = "viewer")]
-    Look,
+    #[serde(alias = "look")]
+    Viewer,
     /// Can also scale, restart, roll back and drain.
-    #[serde(alias = "operator")]
-    Operate,
+    #[serde(alias = "operate")]
+    Operator,
     /// Has full access, equivalent to root on every node.
-    #[serde(alias = "admin")]
-    All,
+    #[serde(alias = "all")]
+    Admin,
 }
 
 impl Role {
+    /// All roles.
+    pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
+
     /// Returns the name that users type.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Look => "look",
-            Self::Operate => "operate",
-            Self::All => "all",
-        }
+    pub fn name(self) -> &'static str {
+        ClientRole::from(self).name()
     }
 }
