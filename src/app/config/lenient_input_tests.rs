@@ -68,14 +68,19 @@ fn windows_encodings_are_accepted() {
     let plain =
         from_file("node-timeout = \"5s\"\nservices = \"on\"\nforce = true\n").expect("valid");
     let saved = "\u{feff}Node_Timeout = \"5s\"\r\n  services = true\r\nforce = 1\r\n";
-    let utf16: Vec<_> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [saved.as_bytes(), &utf16] {
+    let load = |bytes: &[u8]| {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, bytes).expect("writes");
         let path = Some(file.path().to_owned());
-        let loaded = Config::load(Settings::default(), path, &environment(&[]));
-        assert_eq!(loaded.expect("valid"), plain);
+        Config::load(Settings::default(), path, &environment(&[]))
+    };
+    let little_endian: Vec<_> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big_endian: Vec<_> = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for bytes in [saved.as_bytes(), &little_endian, &big_endian] {
+        assert_eq!(load(bytes).expect("valid"), plain);
     }
+    let latin1 = load(b"cluster-name = \"caf\xe9\"").expect_err("invalid");
+    assert!(latin1.to_string().contains("invalid UTF-8"), "{latin1}");
 }
 
 #[test]

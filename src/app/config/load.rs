@@ -68,11 +68,8 @@ impl Config {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell's `>` writes.
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.first_chunk::<2>() {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).map_err(io::Error::other),
-    };
-    let units: Vec<_> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
-    String::from_utf16(&units).map_err(io::Error::other)
+    match encoding_rs::UTF_8.decode(&bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (_, encoding, true) => Err(io::Error::other(format!("invalid {}", encoding.name()))),
+    }
 }

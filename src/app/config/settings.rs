@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use api_compat::extensions::values as lenient;
+use clap::{ArgAction, Args as _};
 use flotilla_cli::Base;
 use serde::Deserialize;
 
@@ -425,85 +426,18 @@ pub struct Settings {
 impl Settings {
     /// Reads the settings from environment variables. Commas separate the items of a list.
     pub(super) fn from_env(variables: &BTreeMap<String, String>) -> Self {
-        let one = |key: &str| {
-            variables
-                .get(&variable(key))
-                .filter(|text| !lenient::trim(text).is_empty())
-                .cloned()
-        };
-        let many = |key: &str| {
-            let text = one(key).unwrap_or_default();
-            lenient::list(&text).map(str::to_owned).collect()
-        };
-        Self {
-            listen: many("listen"),
-            tls_name: many("tls-name"),
-            dashboard: one("dashboard"),
-            dashboard_tls: one("dashboard-tls"),
-            dashboard_proxy: one("dashboard-proxy"),
-            tls: one("tls"),
-            insecure: one("insecure"),
-            join: one("join"),
-            force: one("force"),
-            token: one("token"),
-            advertise: one("advertise"),
-            engine: many("engine"),
-            engine_tls: many("engine-tls"),
-            ssh_config: one("ssh-config"),
-            address: many("address"),
-            data: one("data"),
-            names: one("names"),
-            pull_to: one("pull-to"),
-            entry_point: one("entry-point"),
-            entry_point_address: one("entry-point-address"),
-            random_ports: one("random-ports"),
-            overlay_pool: one("overlay-pool"),
-            default_network_driver: one("default-network-driver"),
-            switch_image: many("switch-image"),
-            missing_bind: one("missing-bind"),
-            upload_max_size: one("upload-max-size"),
-            upload_max_files: one("upload-max-files"),
-            service_hostconfig: one("service-hostconfig"),
-            node_ingress: one("node-ingress"),
-            ingress_health_port: one("ingress-health-port"),
-            encryption: one("encryption"),
-            unlisted_users: one("unlisted-users"),
-            key_rotation: one("key-rotation"),
-            disk_check_interval: one("disk-check-interval"),
-            disk_limit: one("disk-limit"),
-            image_gc: one("image-gc"),
-            log_max_size: one("log-max-size"),
-            sample_interval: one("sample-interval"),
-            alert_webhook: one("alert-webhook"),
-            alert_format: one("alert-format"),
-            alert_heartbeat: one("alert-heartbeat"),
-            services: one("services"),
-            strategy: one("strategy"),
-            slots: one("slots"),
-            reserve_cpu: one("reserve-cpu"),
-            reserve_memory: one("reserve-memory"),
-            overcommit: one("overcommit"),
-            default_cpu: one("default-cpu"),
-            default_memory: one("default-memory"),
-            survive_node_loss: one("survive-node-loss"),
-            on_node_loss: one("on-node-loss"),
-            create_wait: one("create-wait"),
-            engine_grace: one("engine-grace"),
-            outage_grace: one("outage-grace"),
-            keep_replaced: one("keep-replaced"),
-            update_order: one("update-order"),
-            deploy_keys: one("deploy-keys"),
-            local_edits: one("local-edits"),
-            keep_revisions: one("keep-revisions"),
-            rebalance: one("rebalance"),
-            cluster_name: one("cluster-name"),
-            log: one("log"),
-            log_format: one("log-format"),
-            drain: one("drain"),
-            node_timeout: one("node-timeout"),
-            max_body: one("max-body"),
-            api_advertise: one("api-advertise"),
-        }
+        let command = Self::augment_args(clap::Command::new("serve"));
+        let entries = command.get_arguments().filter_map(|flag| {
+            let key = flag.get_long()?;
+            let text = variables.get(&variable(key))?;
+            let value: toml::Value = match flag.get_action() {
+                ArgAction::Append => Vec::from_iter(lenient::list(text)).into(),
+                _ => text.as_str().into(),
+            };
+            (!lenient::trim(text).is_empty()).then(|| (key.to_owned(), value))
+        });
+        let settings = toml::Table::from_iter(entries).try_into();
+        settings.expect("each flag is a key of the file, and accepts any text")
     }
 
     pub(super) fn from_file(path: &Path, content: &str) -> Result<Self, Error> {
@@ -520,10 +454,10 @@ impl Settings {
     }
 }
 
-/// Normalises `Node_Timeout = …` to `node-timeout = …` and strips a byte order mark. Preserves line numbers.
+/// Normalises `Node_Timeout = …` to `node-timeout = …`. Preserves line numbers.
 fn normalize_keys(content: &str) -> String {
     let is_in_key = |c: char| c.is_ascii_alphanumeric() || "-_ \t".contains(c);
-    let lines = content.trim_start_matches('\u{feff}').split_inclusive('\n');
+    let lines = content.split_inclusive('\n');
     let lines = lines.map(|line| match line.split_once('=') {
         Some((key, value)) if key.chars().all(is_in_key) => {
             format!("{}={value}", key.to_ascii_lowercase().replace('_', "-"))
