@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use api_compat::go::timestamp;
 use api_compat::protocol::query::Query;
 use clap::Args;
-use flotilla_model::admin_api::{AUDIT, DetailedAuditEntry, DetailedAuditLog};
+use flotilla_model::admin_api::{AUDIT, AuditEntry, AuditLog};
 use flotilla_runtime::clock;
 use jiff::Timestamp;
 
@@ -65,7 +65,7 @@ impl Audit {
             }
         }
         with_client(&self.target, async |client| {
-            let log: DetailedAuditLog = client.get(&format!("{AUDIT}?{}", query.encode())).await?;
+            let log: AuditLog = client.get(&format!("{AUDIT}?{}", query.encode())).await?;
             match self.json {
                 true => log
                     .entries
@@ -104,10 +104,9 @@ fn time(text: &str) -> Result<Timestamp, BadTime> {
     time.ok_or(BadTime)
 }
 
-fn table(entries: &[DetailedAuditEntry]) -> String {
+fn table(entries: &[AuditEntry]) -> String {
     let mut rows = vec![["TIME", "USER", "ROLE", "ACTION", "OBJECT", "VERDICT"].map(str::to_owned)];
-    rows.extend(entries.iter().map(|detailed| {
-        let entry = &detailed.request;
+    rows.extend(entries.iter().map(|entry| {
         let role = entry.team.as_ref().map_or_else(
             || entry.role.to_string(),
             |team| format!("{} ({team})", entry.role),
@@ -122,7 +121,7 @@ fn table(entries: &[DetailedAuditEntry]) -> String {
             entry.user.clone(),
             role,
             entry.action.clone(),
-            object(detailed),
+            object(entry),
             verdict,
         ];
         // Clients choose these texts, and must not forge a line or control the terminal.
@@ -132,8 +131,8 @@ fn table(entries: &[DetailedAuditEntry]) -> String {
 }
 
 /// Formats the object as the client named it, followed by its name or ID and by the details.
-fn object(entry: &DetailedAuditEntry) -> String {
-    let mut words: Vec<_> = entry.request.object.split(' ').map(short_id).collect();
+fn object(entry: &AuditEntry) -> String {
+    let mut words: Vec<_> = entry.object.split(' ').map(short_id).collect();
     for word in [&entry.object_name, &entry.object_id] {
         let word = short_id(word.trim_start_matches("sha256:"));
         if !words.contains(&word) {

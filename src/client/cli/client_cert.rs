@@ -6,10 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{
-    CERTIFICATES, Certificate, CertificateWithRole, ClientCertificateRequest, ClientRole,
-    SignedCertificate,
+    CERTIFICATES, Certificate, ClientCertificateRequest, ClientRole, SignedCertificate,
 };
-use flotilla_model::renewed_access;
 use flotilla_runtime::clock;
 use flotilla_transport::certificates::{Request, TlsFiles};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -107,7 +105,7 @@ impl ClientCert {
         with_client(&self.target, async |client| match self.command {
             None => self.create.run(client, out).await,
             Some(Command::Ls) => {
-                let all: Vec<CertificateWithRole> = client.get(CERTIFICATES).await?;
+                let all: Vec<Certificate> = client.get(CERTIFICATES).await?;
                 write!(out, "{}", table(&all, clock::now()))?;
                 Ok(())
             }
@@ -126,22 +124,13 @@ impl Create {
             return Err(Error::FileExists(existing.clone()));
         }
         let new = Request::new(&name).map_err(io::Error::other)?;
-        // Decided here too, because an older manager would make the client an admin.
-        let all: Vec<CertificateWithRole> = client.get(CERTIFICATES).await?;
-        let team = self.team.as_deref().or(self.no_team.then_some(""));
-        let (role, team) = renewed_access(&all, &name, (self.role, team), clock::now())
-            .map_err(io::Error::other)?;
-        let mut request = serde_json::json!(ClientCertificateRequest {
-            role,
-            team: team.clone().or(self.no_team.then(String::new)),
+        let request = ClientCertificateRequest {
+            role: self.role,
+            team: self.team.or(self.no_team.then(String::new)),
             name: name.clone(),
             request: new.request,
             days: self.days,
-        });
-        // The type leaves out the role `admin`, which managers without roles would reject.
-        if all.iter().any(|it| !it.role.is_admin()) {
-            request["Role"] = role.name().into();
-        }
+        };
         let signed: SignedCertificate = client.post(CERTIFICATES, &request).await?;
         let mut builder = DirBuilder::new();
         #[cfg(unix)]
@@ -153,7 +142,8 @@ impl Create {
         write(&files.ca, &signed.authority)?;
         write(&files.certificate, &signed.certificate)?;
         write(&files.key, &new.key)?;
-        let holder = match team {
+        let role = signed.role;
+        let holder = match &signed.team {
             Some(team) => format!("{name} (role {role}, team {team})"),
             None => format!("{name} (role {role})"),
         };

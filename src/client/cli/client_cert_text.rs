@@ -1,6 +1,6 @@
 //! Text output of `flotilla client-cert`.
 
-use flotilla_model::admin_api::{CertificateWithRole, SignedCertificate};
+use flotilla_model::admin_api::{Certificate, SignedCertificate};
 use flotilla_transport::certificates::TlsFiles;
 use jiff::Timestamp;
 
@@ -40,7 +40,7 @@ fn context_name(cluster: &str) -> String {
 }
 
 /// Formats certificates and their status.
-pub(super) fn table(all: &[CertificateWithRole], now: Timestamp) -> String {
+pub(super) fn table(all: &[Certificate], now: Timestamp) -> String {
     let mut rows = vec![
         [
             "CLIENT",
@@ -53,32 +53,26 @@ pub(super) fn table(all: &[CertificateWithRole], now: Timestamp) -> String {
         ]
         .map(str::to_owned),
     ];
-    rows.extend(all.iter().map(
-        |CertificateWithRole {
-             certificate: one,
-             role,
-             team,
-         }| {
-            let day = |at: Timestamp| at.strftime("%Y-%m-%d").to_string();
-            let status = match one.revoked {
-                Some(at) => format!("Revoked {}", day(at)),
-                None if one.expires <= now => format!("Expired {}", day(one.expires)),
-                None => format!("Valid until {}", day(one.expires)),
-            };
-            let name = one.name.clone();
-            let by = one.issued_by.clone();
-            let id = one.id.clone();
-            [
-                name,
-                status,
-                day(one.issued),
-                by,
-                id,
-                role.to_string(),
-                team.clone().unwrap_or_default(),
-            ]
-        },
-    ));
+    rows.extend(all.iter().map(|one| {
+        let day = |at: Timestamp| at.strftime("%Y-%m-%d").to_string();
+        let status = match one.revoked {
+            Some(at) => format!("Revoked {}", day(at)),
+            None if one.expires <= now => format!("Expired {}", day(one.expires)),
+            None => format!("Valid until {}", day(one.expires)),
+        };
+        let name = one.name.clone();
+        let by = one.issued_by.clone();
+        let id = one.id.clone();
+        [
+            name,
+            status,
+            day(one.issued),
+            by,
+            id,
+            one.role.to_string(),
+            one.team.clone().unwrap_or_default(),
+        ]
+    }));
     let has_roles = all.iter().any(|one| !one.role.is_admin());
     aligned(
         &rows,
@@ -108,6 +102,8 @@ mod tests {
             expires: day(365),
             address: address.map(str::to_owned),
             cluster: "shop".to_owned(),
+            role: Default::default(),
+            team: None,
         };
         let files = TlsFiles::within(Path::new("a b"));
         let text = instructions("alice", &files, &signed(Some("10.0.0.1:2376")));
@@ -138,26 +134,21 @@ Move the directory to the client's machine and run:
 
     #[test]
     fn table_shows_certificate_status() {
-        let one = |name: &str, expires: i64, revoked: Option<i64>| {
-            flotilla_model::admin_api::Certificate {
-                id: "7a".to_owned(),
-                name: name.to_owned(),
-                issued_by: "local".to_owned(),
-                issued: day(0),
-                expires: day(expires),
-                revoked: revoked.map(day),
-            }
+        let one = |name: &str, expires: i64, revoked: Option<i64>| Certificate {
+            id: "7a".to_owned(),
+            name: name.to_owned(),
+            issued_by: "local".to_owned(),
+            issued: day(0),
+            expires: day(expires),
+            revoked: revoked.map(day),
+            role: Default::default(),
+            team: None,
         };
-        let all = [
+        let mut all = [
             one("alice", 365, None),
             one("bob", 2, None),
             one("ci", 365, Some(1)),
         ];
-        let mut all = all.map(|certificate| CertificateWithRole {
-            certificate,
-            role: Default::default(),
-            team: None,
-        });
         let expected = "\
 CLIENT   STATUS                   ISSUED       ISSUED BY   ID
 alice    Valid until 1971-01-01   1970-01-01   local       7a

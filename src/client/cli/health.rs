@@ -4,7 +4,7 @@
 
 use api_compat::protocol::filters::Filters;
 use api_compat::protocol::query::Query;
-use flotilla_model::admin_api::{ListedManager, MANAGERS, ManagerRole, NODES, Node, State};
+use flotilla_model::admin_api::{MANAGERS, Manager, ManagerRole, NODES, Node, State};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -46,7 +46,7 @@ pub(crate) fn lines(problems: &[Problem]) -> String {
 /// The managers and the nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
-    pub(crate) managers: Vec<ListedManager>,
+    pub(crate) managers: Vec<Manager>,
     pub(crate) nodes: Vec<Node>,
 }
 
@@ -83,7 +83,7 @@ impl Members {
     }
 
     pub(crate) fn manager_problems(&self) -> Vec<Problem> {
-        let managers = || self.managers.iter().map(|it| &it.manager);
+        let managers = || self.managers.iter();
         let mut all = Vec::new();
         if !managers().any(|it| it.role == ManagerRole::Leader && it.reachable) {
             all.push(Problem::new("cluster", "no leader"));

@@ -3,9 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{
-    JoinToken, JoinTokenRequest, ListedManager, MANAGERS, ManagerRole,
-};
+use flotilla_model::admin_api::{self, JoinToken, JoinTokenRequest, MANAGERS, ManagerRole};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
@@ -68,7 +66,7 @@ impl Manager {
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         with_client(&self.target, async |client| match self.command {
             Command::Ls => {
-                let all: Vec<ListedManager> = client.get(MANAGERS).await?;
+                let all: Vec<admin_api::Manager> = client.get(MANAGERS).await?;
                 write!(out, "{}", table(&all))?;
                 Ok(())
             }
@@ -115,12 +113,11 @@ async fn remove(
     }
 }
 
-fn table(all: &[ListedManager]) -> String {
+fn table(all: &[admin_api::Manager]) -> String {
     let headers = ["ID", "ADDRESS", "ROLE", "REACHABLE", "BEHIND", "VERSION"];
     let mut rows = vec![headers.map(str::to_owned)];
-    rows.extend(all.iter().map(|listed| {
-        let one = &listed.manager;
-        let build = listed.build.as_ref();
+    rows.extend(all.iter().map(|one| {
+        let build = one.build.as_ref();
         let role = match one.role {
             ManagerRole::Leader => "leader",
             ManagerRole::Voter => "voter",
@@ -159,7 +156,7 @@ mod tests {
             {"ID": id("c"), "Role": "learner", "Reachable": true},
             {"ID": id("3"), "Address": "10.0.0.3:2376", "Role": "voter", "Reachable": true, "Behind": 0, "Older": true},
         ]);
-        let all: Vec<ListedManager> = serde_json::from_value(all).expect("a list");
+        let all: Vec<admin_api::Manager> = serde_json::from_value(all).expect("a list");
         let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
         assert_eq!(
             Vec::from_iter(table(&all).lines().map(words)),

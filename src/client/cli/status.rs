@@ -147,7 +147,7 @@ fn list(problems: &[Problem], limit: usize) -> String {
 }
 
 fn managers(members: &Members) -> String {
-    let all = || members.managers.iter().map(|it| &it.manager);
+    let all = || members.managers.iter();
     let voters = || all().filter(|it| it.role != ManagerRole::Learner);
     let majority = voters().count() / 2 + 1;
     let tolerance = match voters()

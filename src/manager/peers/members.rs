@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla_model::ManagerId;
-use flotilla_model::admin_api::{self, Build, ListedManager, ManagerRole};
+use flotilla_model::admin_api::{self, Build, ManagerRole};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::FEATURE_LEVEL;
@@ -71,14 +71,8 @@ impl From<Known> for admin_api::Manager {
             reachable: known.reachable,
             behind: known.behind,
             older: known.is_older,
+            build: known.build,
         }
-    }
-}
-
-impl From<Known> for ListedManager {
-    fn from(mut known: Known) -> Self {
-        let build = known.build.take();
-        Self::new(known.into(), build)
     }
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::admin_api::CertificateWithRole;
+use crate::admin_api::Certificate;
 use crate::{ClientRole, Digest, Serial, TeamName};
 
 /// The record of a client's certificate that the cluster signed.
@@ -80,21 +80,19 @@ pub struct AmbiguousRenewal(String);
 /// Returns the role and the team of a new certificate. What the request leaves out comes from the client's valid
 /// certificates, or else from its newest. An empty `team` stands for none.
 pub fn renewed_access(
-    all: &[CertificateWithRole],
+    all: &[Certificate],
     name: &str,
     (role, team): (Option<ClientRole>, Option<&str>),
     now: Timestamp,
 ) -> Result<(ClientRole, Option<String>), AmbiguousRenewal> {
-    let own = || all.iter().filter(|it| it.certificate.name == name);
-    let is_valid = |it: &&CertificateWithRole| {
-        it.certificate.revoked.is_none() && now < it.certificate.expires
-    };
+    let own = || all.iter().filter(|it| it.name == name);
+    let is_valid = |it: &&Certificate| it.revoked.is_none() && now < it.expires;
     let mut earlier: Vec<_> = own().filter(is_valid).collect();
     if earlier.is_empty() {
-        earlier.extend(own().max_by_key(|it| it.certificate.issued));
+        earlier.extend(own().max_by_key(|it| it.issued));
         // The newest may have been revoked because of its role.
-        let expired = own().filter(|record| record.certificate.revoked.is_none());
-        earlier.extend(expired.max_by_key(|record| record.certificate.issued));
+        let expired = own().filter(|record| record.revoked.is_none());
+        earlier.extend(expired.max_by_key(|record| record.issued));
     }
     let ambiguous = || AmbiguousRenewal(name.to_owned());
     let role = match role {

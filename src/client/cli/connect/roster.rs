@@ -152,6 +152,7 @@ mod tests {
             reachable: true,
             behind: None,
             older: false,
+            build: None,
         };
         letters.chars().map(member).collect()
     }

@@ -325,10 +325,7 @@ impl<'a> Run<'a> {
             .iter()
             .map(|it| self.layout.manager_address(*it))
             .collect();
-        let mut addresses = members
-            .managers
-            .iter()
-            .filter_map(|it| it.manager.address.as_ref());
+        let mut addresses = members.managers.iter().filter_map(|it| it.address.as_ref());
         match addresses.find(|it| !own.contains(it)) {
             Some(address) => bail!(
                 "the manager at {address} is not among the hosts. Name its host too, or remove it with `flotilla manager rm`"
@@ -348,7 +345,7 @@ impl<'a> Run<'a> {
                 members
                     .managers
                     .iter()
-                    .all(|it| it.manager.address.as_ref() != Some(&address)),
+                    .all(|it| it.address.as_ref() != Some(&address)),
                 "{} has lost its manager's data. Run `flotilla manager rm {address}` first. If its engine was reinstalled \
                  too, also remove its node with `flotilla node rm --force`",
                 self.hosts[index].name()
@@ -414,7 +411,7 @@ impl<'a> Run<'a> {
             let is_listed = members
                 .managers
                 .iter()
-                .any(|it| it.manager.address.as_ref() == Some(&address));
+                .any(|it| it.address.as_ref() == Some(&address));
             ensure!(
                 is_listed,
                 "it is not a member: see `journalctl -u flotilla` there"

@@ -218,13 +218,6 @@ impl Contents {
             "the cluster has {}, but these hosts have {found}: name the hosts of all",
             count(all, "manager")
         );
-        ensure!(
-            self.members
-                .managers
-                .iter()
-                .all(|it| it.build.is_some() || !it.manager.reachable),
-            "managers before version 0.4 do not clean their nodes: run `flotilla upgrade` first"
-        );
         let nodes = self.members.nodes.iter();
         let is_away = nodes
             .filter(|it| it.id.is_some())

@@ -247,8 +247,8 @@ fn is_leader(host: &Host, members: &Members) -> bool {
     let leader = members
         .managers
         .iter()
-        .find(|it| it.manager.role == ManagerRole::Leader);
-    let address = leader.and_then(|it| Some(it.manager.address.as_deref()?.rsplit_once(':')?.0));
+        .find(|it| it.role == ManagerRole::Leader);
+    let address = leader.and_then(|it| Some(it.address.as_deref()?.rsplit_once(':')?.0));
     address.is_some() && address == host.facts.server().map(|it| it.0)
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use flotilla_model::admin_api::{
     BackedUpVolume, BackupRequest, OpenedRepository, REPOSITORY, REPOSITORY_VOLUMES,
-    RepositoryOptions, RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob,
+    RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob,
 };
 use flotilla_model::resources::Memory;
 use serde::Serialize;
@@ -81,7 +81,7 @@ impl SetRepository {
         Ok(())
     }
 
-    fn request(self, environment: &Environment) -> io::Result<Option<RepositoryOptions>> {
+    fn request(self, environment: &Environment) -> io::Result<Option<RepositoryRequest>> {
         let Some(location) = self.location else {
             return Ok(None);
         };
@@ -123,16 +123,13 @@ impl SetRepository {
             it if it.starts_with("s3:") => either("HTTPS_PROXY"),
             _ => None,
         };
-        let request = RepositoryRequest {
+        Ok(Some(RepositoryRequest {
             location,
             password: password.ok_or_else(missing)?,
             access_key: variable("AWS_ACCESS_KEY_ID"),
             secret_key: variable("AWS_SECRET_ACCESS_KEY"),
             region: variable("AWS_DEFAULT_REGION").or_else(|| variable("AWS_REGION")),
             no_state: self.no_state,
-        };
-        Ok(Some(RepositoryOptions {
-            request,
             // Scripts rely on the default, which creates a cluster's first repository.
             create: (self.create || io::stdin().is_terminal()).then_some(self.create),
             no_proxy: either("NO_PROXY").filter(|_| proxy.is_some()),

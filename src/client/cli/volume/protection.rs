@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::{ArgGroup, Args};
-use flotilla_model::admin_api::{PromoteOptions, PromoteRequest, Promotion, VOLUMES, VolumeStatus};
+use flotilla_model::admin_api::{PromoteRequest, Promotion, VOLUMES, VolumeStatus};
 use flotilla_model::parse::age;
 use flotilla_runtime::clock;
 
@@ -110,8 +110,8 @@ impl Protect {
 impl Promote {
     pub(super) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let path = self.name.path("promote")?;
-        let options = |dry_run| PromoteOptions {
-            request: PromoteRequest { dry_run },
+        let options = |dry_run| PromoteRequest {
+            dry_run,
             force: self.force,
         };
         let plan: Promotion = client.post(&path, &options(true)).await?;

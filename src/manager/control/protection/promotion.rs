@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::admin_api::{PromoteOptions, Promotion};
+use flotilla_model::admin_api::{PromoteRequest, Promotion};
 use flotilla_model::{Caller, Hold, NodeId, Volume};
 use flotilla_planner::protection::failover::{self, PromotionObstacle};
 use flotilla_planner::protection::{Statuses, whereabouts};
@@ -49,7 +49,7 @@ impl Protector {
     pub async fn promote(
         &self,
         name: &str,
-        options: &PromoteOptions,
+        options: &PromoteRequest,
         caller: &Caller,
     ) -> Result<Promotion, Error> {
         let term = self.core.term();
@@ -66,7 +66,7 @@ impl Protector {
         .map_err(Error::conflict)?;
         let mut candidate = self.candidate(&term, name).await?;
         candidate.may_be_damaged = options.force;
-        if options.request.dry_run {
+        if options.dry_run {
             return self.describe(&term, &candidate);
         }
         let promotion = self
@@ -83,7 +83,7 @@ impl Protector {
         &self,
         term: &Term,
         volume: &Volume,
-        options: &PromoteOptions,
+        options: &PromoteRequest,
     ) -> Result<Option<Promotion>, Error> {
         let name = &volume.spec.name;
         let found = self.with_statuses(term, |view, statuses| {
@@ -107,7 +107,7 @@ impl Protector {
         }
         let now = clock::now();
         let age = copy.age.unwrap_or_default();
-        if !options.request.dry_run {
+        if !options.dry_run {
             let found = Whereabouts {
                 promoted: Some(copy.pairing),
                 ..Whereabouts::on(node)

@@ -3,7 +3,7 @@
 //! **Invariant**: the state has its credentials and its key only in encrypted form, and never its password.
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::admin_api::{self, OpenedRepository, RepositoryOptions};
+use flotilla_model::admin_api::{self, OpenedRepository, RepositoryRequest};
 use flotilla_model::{BackupRepository, NodeId, Sealed};
 use flotilla_planner::protection::backups;
 use flotilla_protocol::agent::Secret;
@@ -32,9 +32,8 @@ impl Protector {
     /// Opens or creates a repository, and uses it from now on.
     pub async fn set_repository(
         &self,
-        options: &RepositoryOptions,
+        request: &RepositoryRequest,
     ) -> Result<OpenedRepository, Error> {
-        let request = &options.request;
         let invalid = |why: String| Error::Rejected(ApiError::bad_parameter(why));
         let term = self.core.term();
         let text = request.location.trim();
@@ -47,9 +46,9 @@ impl Protector {
             .view(|view| backups::parse_location(view, text, keys, request.region.as_deref()));
         let mut location = location.map_err(|error| invalid(error.to_string()))?;
         if let Location::S3(bucket) = &mut location {
-            bucket.proxy = options.proxy.as_ref().map(|url| Proxy {
+            bucket.proxy = request.proxy.as_ref().map(|url| Proxy {
                 url: Secret(url.trim().to_owned()),
-                exceptions: options.no_proxy.clone().unwrap_or_default(),
+                exceptions: request.no_proxy.clone().unwrap_or_default(),
             });
         }
         if request.password.is_empty() {
@@ -57,7 +56,7 @@ impl Protector {
         }
         let creation = self
             .core
-            .view(|view| backups::creation(view, options.create));
+            .view(|view| backups::creation(view, request.create));
         let job = Job::Open(location.clone(), Secret(request.password.clone()), creation);
         let Outcome::Opened { repository, is_new } = self
             .core

@@ -120,6 +120,7 @@ fn the_quorum_is_at_risk_when_no_further_manager_can_be_lost() {
             reachable: number >= lost,
             behind: None,
             older: false,
+            build: None,
         };
         let facts = Facts {
             managers: (0..all).map(manager).collect(),

@@ -1,10 +1,7 @@
 //! Signs, lists and revokes the certificates of clients.
 
-use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::admin_api::{
-    ClientCertificateRequest, SignedCertificate, SignedCertificateWithRole,
-};
+use flotilla_model::admin_api::{ClientCertificateRequest, SignedCertificate};
 use flotilla_model::{BadClientName, Caller, ClientAccess, renewed_access};
 use flotilla_runtime::clock;
 
@@ -17,7 +14,6 @@ use crate::forward::reply::{self, Outcome, from_manager};
 /// Signs a certificate for a client.
 pub(super) async fn sign(proxy: &Proxy, body: &[u8], caller: Caller) -> Outcome {
     let request: ClientCertificateRequest = read_json(body)?;
-    let has_role = Json::parse(body).is_ok_and(|body| body.get("Role").is_some());
     let name = request.name.parse();
     let name = name.map_err(|error: BadClientName| ApiError::bad_parameter(error.to_string()))?;
     let tls = proxy.settings.tls.as_ref();
@@ -33,7 +29,7 @@ pub(super) async fn sign(proxy: &Proxy, body: &[u8], caller: Caller) -> Outcome 
         .certificates()
         .map(|it| render(it))
         .collect();
-    let requested = (has_role.then_some(request.role), request.team.as_deref());
+    let requested = (request.role, request.team.as_deref());
     let (role, team) = renewed_access(&all, &request.name, requested, clock::now())
         .map_err(|error| ApiError::conflict(error.to_string()))?;
     let team = team_for_role(proxy, role, team.as_deref())?;
@@ -50,15 +46,15 @@ pub(super) async fn sign(proxy: &Proxy, body: &[u8], caller: Caller) -> Outcome 
     let certificate = signed.await.map_err(from_manager)?;
     let cluster = manager.cluster();
     let authorities = cluster.authorities_in_use(clock::now());
-    let signed = SignedCertificate {
+    reply::ok_json(&SignedCertificate {
         certificate,
         authority: authorities.map(|it| it.certificate.as_str()).collect(),
         expires,
         address: proxy.settings.tls_address.clone(),
         cluster: proxy.settings.cluster_name.clone(),
-    };
-    let team = team.map(String::from);
-    reply::ok_json(&SignedCertificateWithRole { signed, role, team })
+        role,
+        team: team.map(String::from),
+    })
 }
 
 /// Revokes the valid certificates of a client, or the one with this ID, and optionally those issued with them.

@@ -2,7 +2,7 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{JoinToken, JoinTokenRequest, ListedManager};
+use flotilla_model::admin_api::{JoinToken, JoinTokenRequest, Manager};
 use flotilla_peers::{Managers, MemberError};
 use http::StatusCode;
 
@@ -13,7 +13,7 @@ use crate::forward::reply::{self, Outcome, from_manager};
 pub(super) fn list(proxy: &Proxy) -> Outcome {
     let mut all = managers(proxy)?.list();
     all.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
-    reply::ok_json(&Vec::from_iter(all.into_iter().map(ListedManager::from)))
+    reply::ok_json(&Vec::from_iter(all.into_iter().map(Manager::from)))
 }
 
 /// Responds with the join token for managers.

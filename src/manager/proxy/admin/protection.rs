@@ -6,7 +6,7 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{BackupRequest, PromoteOptions, RestoreRequest};
+use flotilla_model::admin_api::{BackupRequest, PromoteRequest, RestoreRequest};
 use flotilla_planner::protection::backups::Restore;
 use http::StatusCode;
 use serde::Serialize;
@@ -64,7 +64,7 @@ pub(super) async fn perform(
             respond(protector.restore(restore, caller).await)
         }
         Protection::Promote(volume) => {
-            let request: PromoteOptions = optional(body)?;
+            let request: PromoteRequest = optional(body)?;
             respond(protector.promote(&name(volume)?, &request, &caller).await)
         }
         Protection::Job(id) => respond(protector.operation(&id).await),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_model::admin_api::{Certificate, CertificateWithRole};
+use flotilla_model::admin_api::Certificate;
 use flotilla_model::{ClientCertificate, Serial};
 use jiff::{SignedDuration, Timestamp};
 
@@ -66,17 +66,14 @@ fn is_issued_with(certificate: &ClientCertificate, issuer: &ClientCertificate) -
 }
 
 /// Converts a certificate to its API representation.
-pub(super) fn render(certificate: &ClientCertificate) -> CertificateWithRole {
-    let shown = Certificate {
+pub(super) fn render(certificate: &ClientCertificate) -> Certificate {
+    Certificate {
         id: certificate.serial.to_string(),
         name: certificate.name.to_string(),
         issued_by: certificate.issued_by.clone(),
         issued: certificate.issued,
         expires: certificate.expires,
         revoked: certificate.revoked,
-    };
-    CertificateWithRole {
-        certificate: shown,
         role: certificate.access.role,
         team: certificate.access.team.as_ref().map(ToString::to_string),
     }

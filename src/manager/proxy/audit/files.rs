@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
 use flotilla_model::Digest;
-use flotilla_model::admin_api::DetailedAuditEntry;
+use flotilla_model::admin_api::AuditEntry;
 use flotilla_model::files::Hasher;
 use flotilla_state::AuditMark;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl Files {
     }
 
     /// Appends all entries durably, or none.
-    pub(super) fn append(&mut self, entries: &[DetailedAuditEntry]) -> io::Result<()> {
+    pub(super) fn append(&mut self, entries: &[AuditEntry]) -> io::Result<()> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl Files {
     pub(super) fn read(
         &self,
         mark: Option<AuditMark>,
-        mut visit: impl FnMut(DetailedAuditEntry),
+        mut visit: impl FnMut(AuditEntry),
     ) -> Vec<String> {
         let mut problems = Vec::new();
         let marks: Vec<_> = mark.into_iter().chain(self.newest).collect();
@@ -153,7 +153,7 @@ impl Files {
     fn scan(
         &self,
         marks: &[AuditMark],
-        visit: &mut dyn FnMut(DetailedAuditEntry),
+        visit: &mut dyn FnMut(AuditEntry),
         problems: &mut Vec<String>,
     ) -> io::Result<()> {
         let mut first = None;
@@ -164,7 +164,7 @@ impl Files {
             sizes.push(content.len() as u64);
             for text in complete_lines(&content) {
                 let expected = last.map_or(1, |it| it.number.saturating_add(1));
-                let line = serde_json::from_slice::<Line<DetailedAuditEntry>>(text).ok();
+                let line = serde_json::from_slice::<Line<AuditEntry>>(text).ok();
                 let number = line.as_ref().map_or(expected, |it| it.number);
                 let here = AuditMark {
                     number,
@@ -182,10 +182,10 @@ impl Files {
                                 "entries before number {number} were changed or removed"
                             ));
                         }
-                        if entry.request.action == ALTERED {
+                        if entry.action == ALTERED {
                             problems.push(format!(
                                 "at {:.0} it was found that {}",
-                                entry.request.time, entry.request.reason
+                                entry.time, entry.reason
                             ));
                         }
                         visit(entry);
@@ -316,7 +316,7 @@ mod tests {
 
     fn read(files: &Files, mark: Option<AuditMark>) -> (Vec<String>, Vec<String>) {
         let mut reasons = Vec::new();
-        let problems = files.read(mark, |entry| reasons.push(entry.request.reason));
+        let problems = files.read(mark, |entry| reasons.push(entry.reason));
         (reasons, problems)
     }
 

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::admin_api::{DetailedAuditEntry, Verdict};
+use flotilla_model::admin_api::{AuditEntry, Verdict};
 use flotilla_state::AuditMark;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -78,7 +78,7 @@ impl AuditLog {
         }
     }
 
-    fn add(&self, entry: DetailedAuditEntry) {
+    fn add(&self, entry: AuditEntry) {
         self.queue.lock().add(entry);
         self.has_entries.notify_one();
     }

@@ -7,7 +7,7 @@ use api_compat::go::timestamp;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use flotilla_model::ManagerId;
-use flotilla_model::admin_api::{AuditEntry, DetailedAuditLog};
+use flotilla_model::admin_api::{AuditEntry, AuditLog};
 use flotilla_runtime::clock;
 use flotilla_transport::{Body, full};
 use futures_util::future::join_all;
@@ -75,9 +75,9 @@ pub(crate) async fn read_all(proxy: &Proxy, query: &Query) -> Outcome {
         .map(|manager| async move {
             let read =
                 tokio::time::timeout(PEER_TIMEOUT, read_peer(proxy, manager, selection)).await;
-            read.ok().flatten().unwrap_or_else(|| DetailedAuditLog {
+            read.ok().flatten().unwrap_or_else(|| AuditLog {
                 problems: vec![format!("manager {manager} did not send its audit log")],
-                ..DetailedAuditLog::default()
+                ..AuditLog::default()
             })
         });
     let (mut all, others) = tokio::join!(read_own(proxy, selection.clone()), join_all(others));
@@ -86,7 +86,7 @@ pub(crate) async fn read_all(proxy: &Proxy, query: &Query) -> Outcome {
         all.problems.extend(other.problems);
         all.omitted += other.omitted;
     }
-    all.entries.sort_by_key(|entry| entry.request.time);
+    all.entries.sort_by_key(|entry| entry.time);
     let excess = all.entries.len().saturating_sub(selection.limit);
     all.omitted += all.entries.drain(..excess).count() as u64;
     reply::ok_json(&all)
@@ -100,11 +100,7 @@ pub(crate) async fn read_for_peer(proxy: &Proxy, body: &mut Body) -> Outcome {
     reply::ok_json(&read_own(proxy, selection).await)
 }
 
-async fn read_peer(
-    proxy: &Proxy,
-    manager: ManagerId,
-    selection: &Selection,
-) -> Option<DetailedAuditLog> {
+async fn read_peer(proxy: &Proxy, manager: ManagerId, selection: &Selection) -> Option<AuditLog> {
     let request = Request::post(PEER_PATH)
         .body(full(serde_json::to_vec(selection).ok()?))
         .ok()?;
@@ -118,9 +114,9 @@ async fn read_peer(
     serde_json::from_slice(&read_body(&mut body, RESPONSE_MAX_BYTES).await.ok()?).ok()
 }
 
-async fn read_own(proxy: &Proxy, selection: Selection) -> DetailedAuditLog {
+async fn read_own(proxy: &Proxy, selection: Selection) -> AuditLog {
     let (Some(log), id) = (&proxy.settings.audit, proxy.manager.id()) else {
-        return DetailedAuditLog::default();
+        return AuditLog::default();
     };
     let mark = proxy.manager.cluster().audit_mark(id);
     let read = log.blocking(move |log| {
@@ -128,7 +124,7 @@ async fn read_own(proxy: &Proxy, selection: Selection) -> DetailedAuditLog {
         let mut newest = VecDeque::new();
         let mut omitted = 0;
         let mut problems = log.files.lock().read(mark, |entry| {
-            if selection.matches(&entry.request) {
+            if selection.matches(&entry) {
                 newest.push_back(entry);
             }
             if newest.len() > selection.limit {
@@ -145,14 +141,14 @@ async fn read_own(proxy: &Proxy, selection: Selection) -> DetailedAuditLog {
         let problems = problems
             .iter()
             .map(|it| format!("the audit log of manager {id}: {it}"));
-        DetailedAuditLog {
+        AuditLog {
             entries: newest.into(),
             omitted,
             problems: problems.collect(),
         }
     });
-    read.await.unwrap_or_else(|| DetailedAuditLog {
+    read.await.unwrap_or_else(|| AuditLog {
         problems: vec![format!("manager {id} is stopping")],
-        ..DetailedAuditLog::default()
+        ..AuditLog::default()
     })
 }

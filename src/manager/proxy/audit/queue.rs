@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::admin_api::{DetailedAuditEntry, Verdict};
+use flotilla_model::admin_api::{AuditEntry, Verdict};
 
 use super::record::notice;
 
@@ -15,17 +15,17 @@ const FAILURES_MAX: u64 = 120;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    entries: Vec<DetailedAuditEntry>,
+    entries: Vec<AuditEntry>,
     /// The first entry for which there was no room, and the number of all.
-    lost: Option<(DetailedAuditEntry, u64)>,
+    lost: Option<(AuditEntry, u64)>,
     /// Each user's number of unsuccessful requests in this interval, and the first that was not kept.
-    failures: BTreeMap<String, (u64, Option<DetailedAuditEntry>)>,
+    failures: BTreeMap<String, (u64, Option<AuditEntry>)>,
 }
 
 impl Queue {
-    pub(super) fn add(&mut self, entry: DetailedAuditEntry) {
-        if matches!(entry.request.verdict, Verdict::Denied | Verdict::Failed) {
-            let (count, first) = self.failures.entry(entry.request.user.clone()).or_default();
+    pub(super) fn add(&mut self, entry: AuditEntry) {
+        if matches!(entry.verdict, Verdict::Denied | Verdict::Failed) {
+            let (count, first) = self.failures.entry(entry.user.clone()).or_default();
             *count += 1;
             if *count > FAILURES_MAX {
                 first.get_or_insert(entry);
@@ -39,7 +39,7 @@ impl Queue {
     pub(super) fn end_interval(&mut self) {
         for (count, first) in std::mem::take(&mut self.failures).into_values() {
             if let Some(mut first) = first {
-                first.request.reason = format!(
+                first.reason = format!(
                     "this and {} later requests failed or were denied",
                     count - FAILURES_MAX - 1
                 );
@@ -48,12 +48,12 @@ impl Queue {
         }
     }
 
-    pub(super) fn take(&mut self) -> Vec<DetailedAuditEntry> {
+    pub(super) fn take(&mut self) -> Vec<AuditEntry> {
         let mut entries = std::mem::take(&mut self.entries);
         if let Some((first, count)) = self.lost.take() {
             entries.push(notice(
-                first.request.manager,
-                first.request.time,
+                first.manager,
+                first.time,
                 "audit.lost",
                 format!("{count} entries could not be written"),
             ));
@@ -62,12 +62,12 @@ impl Queue {
     }
 
     /// Returns entries that could not be written to the front.
-    pub(super) fn put_back(&mut self, entries: Vec<DetailedAuditEntry>) {
+    pub(super) fn put_back(&mut self, entries: Vec<AuditEntry>) {
         let newer = std::mem::replace(&mut self.entries, entries);
         newer.into_iter().for_each(|entry| self.push(entry));
     }
 
-    fn push(&mut self, entry: DetailedAuditEntry) {
+    fn push(&mut self, entry: AuditEntry) {
         match self.entries.len() < ENTRIES_MAX {
             true => self.entries.push(entry),
             false => self.lost.get_or_insert((entry, 0)).1 += 1,
@@ -79,15 +79,15 @@ impl Queue {
 mod tests {
     use super::*;
 
-    fn entry(user: &str, verdict: Verdict) -> DetailedAuditEntry {
+    fn entry(user: &str, verdict: Verdict) -> AuditEntry {
         let mut entry = notice(
             "m".into(),
             jiff::Timestamp::UNIX_EPOCH,
             "test",
             String::new(),
         );
-        entry.request.user = user.to_owned();
-        entry.request.verdict = verdict;
+        entry.user = user.to_owned();
+        entry.verdict = verdict;
         entry
     }
 
@@ -102,7 +102,7 @@ mod tests {
         let entries = queue.take();
         assert_eq!(entries.len(), 124);
         assert_eq!(
-            entries[122].request.reason,
+            entries[122].reason,
             "this and 879 later requests failed or were denied"
         );
     }
@@ -115,7 +115,7 @@ mod tests {
         (0..3).for_each(|_| queue.add(entry("b", Verdict::Allowed)));
         queue.put_back(unwritten);
         assert_eq!(
-            queue.take()[ENTRIES_MAX].request.reason,
+            queue.take()[ENTRIES_MAX].reason,
             "3 entries could not be written"
         );
     }

@@ -6,7 +6,7 @@ use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_control::Manager;
-use flotilla_model::admin_api::{AuditEntry, DetailedAuditEntry, Verdict};
+use flotilla_model::admin_api::{AuditEntry, Verdict};
 use flotilla_model::{Caller, ClientRole};
 use flotilla_planner::access::roles::Permission;
 use flotilla_planner::access::subject::{self, Subject};
@@ -38,7 +38,7 @@ pub(crate) struct Record(Option<Box<Pending>>);
 #[derive(Debug)]
 pub(crate) struct Pending {
     log: Arc<AuditLog>,
-    entry: DetailedAuditEntry,
+    entry: AuditEntry,
     is_wanted: bool,
     reported_fields: &'static [&'static str],
     /// Set for a request that creates an object, whose name the cluster may choose.
@@ -48,19 +48,6 @@ pub(crate) struct Pending {
 impl Pending {
     pub(crate) fn start(proxy: &Proxy, caller: &Caller, action: &Action<'_>) -> Record {
         Record(proxy.settings.audit.as_ref().map(|log| {
-            let request = AuditEntry {
-                time: clock::now(),
-                manager: proxy.manager.id().to_string(),
-                user: caller.identity.clone(),
-                role: caller.role,
-                team: caller.team.as_ref().map(ToString::to_string),
-                certificate: caller.certificate.map(|it| it.to_string()),
-                action: action.name.to_owned(),
-                object: shortened(&action.object),
-                verdict: Verdict::Unknown,
-                status: None,
-                reason: String::new(),
-            };
             let subject = action
                 .operation
                 .filter(|_| action.is_recorded)
@@ -79,15 +66,26 @@ impl Pending {
                 Some(member) => format!("Container={} ContainerID={}", member.name, member.id),
                 None => action.details.chars().take(DETAILS_MAX).collect(),
             };
+            let entry = AuditEntry {
+                time: clock::now(),
+                manager: proxy.manager.id().to_string(),
+                user: caller.identity.clone(),
+                role: caller.role,
+                team: caller.team.as_ref().map(ToString::to_string),
+                certificate: caller.certificate.map(|it| it.to_string()),
+                action: action.name.to_owned(),
+                object: shortened(&action.object),
+                verdict: Verdict::Unknown,
+                status: None,
+                reason: String::new(),
+                object_name: name,
+                object_id: id,
+                details,
+            };
             let creates = action.operation.filter(|it| subject::is_create(*it));
             Box::new(Self {
                 log: Arc::clone(log),
-                entry: DetailedAuditEntry {
-                    request,
-                    object_name: name,
-                    object_id: id,
-                    details,
-                },
+                entry,
                 is_wanted: action.is_recorded,
                 reported_fields: action.reported_fields,
                 creates: creates.map(|operation| (operation, Arc::clone(&proxy.manager))),
@@ -96,11 +94,11 @@ impl Pending {
     }
 
     fn set_status(&mut self, status: StatusCode) {
-        self.entry.request.status = Some(status.as_u16());
-        self.entry.request.verdict = verdict_of(status);
+        self.entry.status = Some(status.as_u16());
+        self.entry.verdict = verdict_of(status);
         // A client that is asked for its files sends the request again.
         self.is_wanted &= status != StatusCode::PRECONDITION_REQUIRED;
-        self.is_wanted |= self.entry.request.verdict == Verdict::Denied;
+        self.is_wanted |= self.entry.verdict == Verdict::Denied;
     }
 
     /// Returns true if the body of a response adds to the entry. Errors other than refusals may quote the request's body.
@@ -113,7 +111,7 @@ impl Pending {
         let entry = &mut self.entry;
         let text = |field| response.get_folded(field)?.str();
         if status == StatusCode::FORBIDDEN {
-            entry.request.reason = shortened(&text("message").unwrap_or_default());
+            entry.reason = shortened(&text("message").unwrap_or_default());
             return;
         }
         if !self.reported_fields.is_empty() {
@@ -121,8 +119,8 @@ impl Pending {
             entry.details = reported.chars().take(DETAILS_MAX).collect();
         }
         let Some(id) = text("Id") else { return };
-        if entry.request.object.is_empty() || entry.request.action == "exec.create" {
-            entry.request.object = shortened(format!("{} {id}", entry.request.object).trim());
+        if entry.object.is_empty() || entry.action == "exec.create" {
+            entry.object = shortened(format!("{} {id}", entry.object).trim());
         }
         if let Some((operation, manager)) = &self.creates {
             // The entry is for an admin, and the response came from the cluster.
@@ -172,7 +170,7 @@ impl Record {
             .err()
             .filter(|it| it.status == StatusCode::FORBIDDEN)
         {
-            pending.entry.request.reason = shortened(&error.message);
+            pending.entry.reason = shortened(&error.message);
         }
     }
 }
@@ -200,13 +198,8 @@ pub(crate) fn record_built_image(proxy: &Proxy, caller: &Caller, tag: &str) {
 }
 
 /// Returns an entry about the log itself.
-pub(super) fn notice(
-    manager: String,
-    time: Timestamp,
-    action: &str,
-    reason: String,
-) -> DetailedAuditEntry {
-    DetailedAuditEntry::from(AuditEntry {
+pub(super) fn notice(manager: String, time: Timestamp, action: &str, reason: String) -> AuditEntry {
+    AuditEntry {
         time,
         user: format!("manager {manager}"),
         manager,
@@ -218,7 +211,10 @@ pub(super) fn notice(
         verdict: Verdict::Failed,
         status: None,
         reason,
-    })
+        object_name: String::new(),
+        object_id: String::new(),
+        details: String::new(),
+    }
 }
 
 fn shortened(text: &str) -> String {

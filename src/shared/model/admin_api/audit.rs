@@ -21,49 +21,6 @@ pub struct AuditLog {
     pub problems: Vec<String>,
 }
 
-/// The selected entries of all managers, with their details.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase")]
-pub struct DetailedAuditLog {
-    /// The entries, oldest first.
-    pub entries: Vec<DetailedAuditEntry>,
-    /// The number of older entries that match too, and were left out because of the limit.
-    pub omitted: u64,
-    /// The logs that were altered, are damaged or could not be read.
-    pub problems: Vec<String>,
-}
-
-/// One request, with the object that it concerned and the change that it requested.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase")]
-pub struct DetailedAuditEntry {
-    /// The request.
-    #[serde(flatten)]
-    pub request: AuditEntry,
-    /// The name that the object had, however the client named it.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub object_name: String,
-    /// The object's full ID.
-    #[serde(rename = "ObjectID", default, skip_serializing_if = "String::is_empty")]
-    pub object_id: String,
-    /// The rights, owners or settings that the request changed, such as `AddGrants=ports:80`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub details: String,
-}
-
-impl From<AuditEntry> for DetailedAuditEntry {
-    fn from(request: AuditEntry) -> Self {
-        Self {
-            request,
-            object_name: String::new(),
-            object_id: String::new(),
-            details: String::new(),
-        }
-    }
-}
-
 /// One request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -95,6 +52,15 @@ pub struct AuditEntry {
     /// The reason for a refusal.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// The name that the object had, however the client named it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub object_name: String,
+    /// The object's full ID.
+    #[serde(rename = "ObjectID", default, skip_serializing_if = "String::is_empty")]
+    pub object_id: String,
+    /// The rights, owners or settings that the request changed, such as `AddGrants=ports:80`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub details: String,
 }
 
 /// The outcome of a request.

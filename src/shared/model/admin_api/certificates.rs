@@ -18,26 +18,12 @@ pub struct ClientCertificateRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<u32>,
     /// The client's role. Defaults to that of the earlier certificates with this name, or to `admin` for a new name.
-    #[serde(default, skip_serializing_if = "ClientRole::is_admin")]
-    pub role: ClientRole,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<ClientRole>,
     /// The team to whose objects the client is limited. A deployer needs one, and an admin has none. Defaults to that
     /// of the earlier certificates with this name. An empty text stands for no team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
-}
-
-/// A [`ClientCertificateRequest`] for an admin.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase", deny_unknown_fields)]
-pub struct CertificateRequest {
-    /// The client's name: up to 64 letters, digits and `._@-`.
-    pub name: String,
-    /// The certificate signing request (PKCS #10), as PEM. Only its key is used.
-    pub request: String,
-    /// The validity in days, from 1 to 3650. Defaults to 365.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub days: Option<u32>,
 }
 
 /// A new certificate for a client.
@@ -56,16 +42,6 @@ pub struct SignedCertificate {
     pub address: Option<String>,
     /// The cluster's name.
     pub cluster: String,
-}
-
-/// A new certificate for a client, with its permissions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase")]
-pub struct SignedCertificateWithRole {
-    /// The certificate.
-    #[serde(flatten)]
-    pub signed: SignedCertificate,
     /// The client's role.
     pub role: ClientRole,
     /// The client's team.
@@ -92,18 +68,7 @@ pub struct Certificate {
     /// The time at which it was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<Timestamp>,
-}
-
-/// An issued client certificate, with its permissions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase")]
-pub struct CertificateWithRole {
-    /// The certificate.
-    #[serde(flatten)]
-    pub certificate: Certificate,
     /// The client's role.
-    #[serde(default)]
     pub role: ClientRole,
     /// The client's team.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -4,32 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An item of `GET /flotilla/v1/managers`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Manager"))]
-#[serde(rename_all = "PascalCase")]
-#[non_exhaustive]
-pub struct ListedManager {
-    /// Its place in the cluster.
-    #[serde(flatten)]
-    pub manager: Manager,
-    /// The program that it last reported running. Absent before version 0.4.0, and while the leader is that old.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub build: Option<Build>,
-}
-
-impl ListedManager {
-    /// Creates an item.
-    pub const fn new(manager: Manager, build: Option<Build>) -> Self {
-        Self { manager, build }
-    }
-}
-
 /// Identifies a build of Flotilla.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
-#[non_exhaustive]
 pub struct Build {
     /// The version, such as `0.4.0`.
     pub version: String,
@@ -59,7 +37,7 @@ impl fmt::Display for Build {
 
 /// A manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Membership"))]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Manager {
     /// The ID.
@@ -78,6 +56,9 @@ pub struct Manager {
     /// True if the manager lacks features of the responding one. They stay disabled until all are upgraded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older: bool,
+    /// The program that it last reported running; absent until it has done so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<Build>,
 }
 
 /// A manager's Raft role.

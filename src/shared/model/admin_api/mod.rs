@@ -32,18 +32,15 @@ mod users;
 mod volumes;
 
 pub use alerts::{ALERTS, Alert, Alerts};
-pub use audit::{AUDIT, AuditEntry, AuditLog, DetailedAuditEntry, DetailedAuditLog, Verdict};
+pub use audit::{AUDIT, AuditEntry, AuditLog, Verdict};
 pub use background::{BACKGROUND_TASKS, BackgroundFailure, BackgroundTask};
-pub use certificates::{
-    Certificate, CertificateRequest, CertificateWithRole, ClientCertificateRequest,
-    SignedCertificate, SignedCertificateWithRole,
-};
+pub use certificates::{Certificate, ClientCertificateRequest, SignedCertificate};
 pub use decisions::{Decision, Standing};
 pub use disks::{CollectedImage, DISKS, Disk, IMAGE_GC, ImageGcRequest, NodeDisks};
 pub use files::{FILES, PushConflict, PushResult, StoredKind, StoredPath, UPLOADS};
 pub use keys::{KeyRotation, KeyRotationRequest, ROTATE_KEYS};
 pub use links::{LINKS, Link, LinkRequest};
-pub use managers::{Build, JoinToken, JoinTokenRequest, ListedManager, Manager, ManagerRole};
+pub use managers::{Build, JoinToken, JoinTokenRequest, Manager, ManagerRole};
 pub use networks::{
     MemberWithoutNames, NETWORKS, NetworkCheck, NetworkNode, NetworkPath, NetworkProblem,
     SwitchState,
@@ -59,9 +56,9 @@ pub use projects::{
     RolloutStatus, StackDeploy, StackService,
 };
 pub use protection::{
-    BackedUpVolume, BackupRequest, OpenedRepository, PromoteOptions, PromoteRequest, Promotion,
-    REPOSITORY, REPOSITORY_VOLUMES, Repository, RepositoryOptions, RepositoryRequest,
-    RestoreRequest, Snapshot, VOLUME_JOBS, VolumeJob, VolumeStatus,
+    BackedUpVolume, BackupRequest, OpenedRepository, PromoteRequest, Promotion, REPOSITORY,
+    REPOSITORY_VOLUMES, Repository, RepositoryRequest, RestoreRequest, Snapshot, VOLUME_JOBS,
+    VolumeJob, VolumeStatus,
 };
 pub use rebalancing::{Balance, GroupMove, Rebalance, RebalanceRequest, Usage};
 pub use role::{ClientRole, Role};

@@ -248,7 +248,6 @@ pub struct SetEndpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", default)]
-#[non_exhaustive]
 pub struct NodeRemoval {
     /// The containers that were created through the cluster. They are unmanaged now.
     pub containers: Vec<String>,

@@ -315,7 +315,7 @@ fn protection(api: &mut Api) {
         "Continue on a standby copy",
     )
     .path("volume", volume)
-    .body::<PromoteOptions>()
+    .body::<PromoteRequest>()
     .json::<Promotion>(200, "The promotion, once the former node is fenced.")
     .error(409, "The copy cannot be promoted.");
     api.operation(
@@ -341,7 +341,7 @@ fn protection(api: &mut Api) {
         "setRepository",
         "Set the repository for backups",
     )
-    .body::<RepositoryOptions>()
+    .body::<RepositoryRequest>()
     .json::<OpenedRepository>(200, "The repository.")
     .error(
         403,
@@ -545,7 +545,7 @@ fn audit(api: &mut Api) {
             "limit",
             "The number of newest entries, from 1 to 10,000. Defaults to 1,000.",
         )
-        .json::<DetailedAuditLog>(200, "The entries of all managers.");
+        .json::<AuditLog>(200, "The entries of all managers.");
 }
 
 fn access(api: &mut Api) {
@@ -555,7 +555,7 @@ fn access(api: &mut Api) {
         "listCertificates",
         "List client certificates",
     )
-    .json::<Vec<CertificateWithRole>>(
+    .json::<Vec<Certificate>>(
         200,
         "The certificates by name. Expired ones are kept for a week.",
     );
@@ -566,7 +566,7 @@ fn access(api: &mut Api) {
         "Issue a client certificate",
     )
     .body::<ClientCertificateRequest>()
-    .json::<SignedCertificateWithRole>(200, "The new certificate.")
+    .json::<SignedCertificate>(200, "The new certificate.")
     .error(409, "The manager uses an external CA (`--tls`), or the earlier certificates with this name differ.");
     api.operation(
         "delete",
@@ -586,7 +586,7 @@ fn access(api: &mut Api) {
         409,
         "The client's own certificate was issued with one of them.",
     )
-    .json::<Vec<CertificateWithRole>>(
+    .json::<Vec<Certificate>>(
         200,
         "The revoked certificates, with those that they have issued.",
     );
@@ -606,7 +606,7 @@ fn access(api: &mut Api) {
 
 fn managers(api: &mut Api) {
     api.operation("get", MANAGERS, "listManagers", "List managers")
-        .json::<Vec<ListedManager>>(200, "The managers, sorted by address.");
+        .json::<Vec<Manager>>(200, "The managers, sorted by address.");
     api.operation(
         "post",
         &format!("{MANAGERS}/token"),

@@ -67,32 +67,6 @@ impl VolumeStatus {
     }
 }
 
-/// The body of `POST /flotilla/v1/repository`.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase", deny_unknown_fields)]
-pub struct RepositoryOptions {
-    /// The basic options.
-    #[serde(flatten)]
-    pub request: RepositoryRequest,
-    /// Create the repository and its bucket if they are missing. By default, only a cluster's first repository is
-    /// created, and no bucket.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub create: Option<bool>,
-    /// The URL of the HTTP proxy through which nodes reach S3. It is not used if they reach only the server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proxy: Option<String>,
-    /// The hosts that are reached without the proxy, as in `NO_PROXY`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub no_proxy: Option<String>,
-}
-
-impl std::fmt::Debug for RepositoryOptions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RepositoryOptions")
-    }
-}
-
 /// The response to `POST /flotilla/v1/repository`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -106,7 +80,7 @@ pub struct OpenedRepository {
     pub is_new: bool,
 }
 
-/// The basic [`RepositoryOptions`]. It is a valid body by itself.
+/// The body of `POST /flotilla/v1/repository`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
@@ -123,6 +97,14 @@ pub struct RepositoryRequest {
     pub region: Option<String>,
     /// Do not back up the cluster's state.
     pub no_state: bool,
+    /// Create the repository and its bucket if they are missing. By default, only a cluster's first repository is
+    /// created, and no bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub create: Option<bool>,
+    /// The URL of the HTTP proxy through which nodes reach S3. It is not used if they reach only the server.
+    pub proxy: Option<String>,
+    /// The hosts that are reached without the proxy, as in `NO_PROXY`.
+    pub no_proxy: Option<String>,
 }
 
 impl std::fmt::Debug for RepositoryRequest {
@@ -221,23 +203,12 @@ pub struct VolumeJob {
 /// The body of `POST /flotilla/v1/volumes/{volume}/promote`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "PascalCase", deny_unknown_fields)]
-pub struct PromoteOptions {
-    /// The basic options.
-    #[serde(flatten)]
-    pub request: PromoteRequest,
-    /// Promote a copy that is known to be damaged.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub force: bool,
-}
-
-/// The basic [`PromoteOptions`]. It is a valid body by itself.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
 pub struct PromoteRequest {
     /// Only report what would happen.
     pub dry_run: bool,
+    /// Promote a copy that is known to be damaged.
+    pub force: bool,
 }
 
 /// The promotion of standby copies.
