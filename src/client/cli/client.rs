@@ -1,6 +1,8 @@
 //! An HTTP client for a running manager.
 //!
 //! **Invariant**: every wait has a timeout. Connection errors name the address and explain how to change it.
+//!
+//! **Invariant**: no change is sent to a manager that is too old, and nothing but a backup is read from it.
 
 use std::future::{Future, pending};
 use std::io::{self, Write};
@@ -9,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::Endpoint;
-use flotilla_model::admin_api::MANAGERS;
+use flotilla_model::admin_api::{BACKUP, MANAGERS};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_runtime::wait::either;
@@ -25,11 +27,13 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
 
 use crate::address::{self, Address};
 use crate::command::Error as CommandError;
 use crate::connect::Managers;
 use crate::environment::ROOT_SOCKET;
+use crate::version::{OLDEST_SUPPORTED, is_too_old};
 
 /// A running manager accepts connections immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,18 +62,35 @@ pub enum Error {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The server is not a manager, or does not support the request.
+    /// The server is not a manager.
     #[error(
-        "the server at {address} is not a Flotilla manager, or is too old: use --host or set FLOTILLA_HOST to the \
-         manager's address"
+        "the server at {address} is not a Flotilla manager: use --host or set FLOTILLA_HOST to the manager's address"
     )]
     NotAManager {
         /// The address.
         address: Address,
     },
-    /// The manager rejected the request with this message.
-    #[error("{0}")]
-    Refused(String),
+    /// The manager is older than the previous release.
+    #[error(
+        "the manager at {address} is older than version {OLDEST_SUPPORTED}, and cannot be used or upgraded by this \
+         program. To upgrade the cluster, run `flotilla backup FILE`, stop all managers, install the new version on \
+         each, and then start them all. Containers keep running meanwhile"
+    )]
+    TooOld {
+        /// The address.
+        address: Address,
+    },
+    /// The manager rejected the request.
+    #[error("{message}")]
+    Refused {
+        /// The HTTP status.
+        status: StatusCode,
+        /// The manager's explanation.
+        message: String,
+    },
+    /// The request's body has no JSON form.
+    #[error("cannot encode the request: {0}")]
+    Encode(#[source] serde_json::Error),
 }
 
 /// A client for the manager at one address. Each request opens its own connection.
@@ -80,22 +101,33 @@ pub(super) struct Client {
     dialler: Arc<OnceLock<Arc<dyn Dial>>>,
     /// The response timeout.
     timeout: Duration,
+    /// Set once the manager's version is accepted, and shared by all clones. `None` accepts every server.
+    version_check: Option<Arc<OnceCell<()>>>,
 }
 
 impl Client {
-    /// Creates a client. Does not connect yet.
+    /// Creates a client for an engine or a manager of any version. Does not connect yet.
     pub(super) fn new(address: Address) -> Self {
         Self {
             address,
             dialler: Arc::default(),
             timeout: RESPONSE_TIMEOUT,
+            version_check: None,
+        }
+    }
+
+    /// Makes the client refuse a manager that is too old.
+    pub(super) fn with_version_check(self) -> Self {
+        Self {
+            version_check: Some(Arc::default()),
+            ..self
         }
     }
 
     /// Creates a client for a manager. An ssh address without a path leads to the host's Docker socket, so unless a
     /// manager listens there, the manager's default socket is used.
     pub(super) async fn of_manager(mut address: Address) -> Self {
-        let given = Self::new(address.clone());
+        let given = Self::new(address.clone()).with_version_check();
         let Endpoint::Ssh {
             socket: socket @ None,
             ..
@@ -103,13 +135,31 @@ impl Client {
         else {
             return given;
         };
-        if let Ok(_) | Err(Error::Refused(_)) =
-            given.send(Method::GET, MANAGERS, Bytes::new()).await
+        if let Ok(_) | Err(Error::Refused { .. }) = given
+            .send_unchecked(Method::GET, MANAGERS, Bytes::new())
+            .await
         {
             return given;
         }
         *socket = Some(ROOT_SOCKET.to_owned());
-        Self::new(address)
+        Self::new(address).with_version_check()
+    }
+
+    /// Fails if the manager is too old. Only the first successful call sends a request.
+    pub(super) async fn check_version(&self) -> Result<(), Error> {
+        let Some(check) = &self.version_check else {
+            return Ok(());
+        };
+        let read = async || {
+            let body = self.send_unchecked(Method::GET, "/version", Bytes::new());
+            match is_too_old(&self.decode(&body.await?)?) {
+                true => Err(Error::TooOld {
+                    address: self.address.clone(),
+                }),
+                false => Ok(()),
+            }
+        };
+        check.get_or_try_init(|| Box::pin(read())).await.copied()
     }
 
     /// Returns the manager's address.
@@ -119,6 +169,7 @@ impl Client {
 
     /// Opens connections that stream bodies and fail over to other managers.
     pub(super) async fn managers(&self) -> anyhow::Result<Managers> {
+        self.check_version().await?;
         Ok(Managers::at(self.address.endpoint.clone()).await?)
     }
 
@@ -141,8 +192,7 @@ impl Client {
         path: &str,
         body: &impl serde::Serialize,
     ) -> Result<T, Error> {
-        let body = serde_json::to_vec(body)
-            .map_err(|error| Error::Refused(format!("cannot encode the request: {error}")))?;
+        let body = serde_json::to_vec(body).map_err(Error::Encode)?;
         self.fetch_json(Method::POST, path, body.into()).await
     }
 
@@ -169,8 +219,12 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<T, Error> {
-        let result = self.send(method, path, body).await?;
-        serde_json::from_slice(&result).map_err(|_| self.not_a_manager())
+        self.decode(&self.send(method, path, body).await?)
+    }
+
+    /// Parses the body of a successful response.
+    pub(super) fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
+        serde_json::from_slice(body).map_err(|_| self.not_a_manager())
     }
 
     /// Streams a response body to a writer.
@@ -179,6 +233,10 @@ impl Client {
         path: &str,
         to: &mut dyn Write,
     ) -> Result<(), CommandError> {
+        // The upgrade of an old cluster begins with a backup.
+        if path != BACKUP {
+            self.check_version().await?;
+        }
         let request = self.request(Method::GET, path, Bytes::new())?;
         let mut failed = None;
         let read = async |response: Response<Incoming>| {
@@ -232,6 +290,26 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<Bytes, Error> {
+        if method != Method::GET {
+            self.check_version().await?;
+            return self.send_unchecked(method, path, body).await;
+        }
+        // A read changes nothing, so it need not wait for the check.
+        let response = Box::pin(self.send_unchecked(method, path, body));
+        match tokio::join!(self.check_version(), response) {
+            (Err(error @ Error::TooOld { .. }), _) | (_, Err(error)) | (Err(error), _) => {
+                Err(error)
+            }
+            (Ok(()), Ok(body)) => Ok(body),
+        }
+    }
+
+    async fn send_unchecked(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes, Error> {
         let request = self.request(method, path, body)?;
         let read = async |response: Response<Incoming>| {
             let status = response.status();
@@ -267,7 +345,7 @@ impl Client {
         }
         match message(&body) {
             // An engine answers an unknown path with this message.
-            Some(message) if message != "page not found" => Err(Error::Refused(message)),
+            Some(message) if message != "page not found" => Err(Error::Refused { status, message }),
             _ => Err(self.not_a_manager()),
         }
     }
@@ -384,4 +462,88 @@ pub(super) async fn with_timeout<T>(
     tokio::time::timeout(timeout, work)
         .await
         .unwrap_or_else(timed_out)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use hyper::service::service_fn;
+    use parking_lot::Mutex;
+    use serde_json::{Value, json};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::address::Origin;
+
+    /// Returns a client for a server that reports this version, and the requests that the server has received.
+    async fn manager(version: &'static str) -> (Client, Arc<Mutex<Vec<String>>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let endpoint = format!("tcp://{}", listener.local_addr().expect("an address"));
+        let requests = Arc::<Mutex<Vec<String>>>::default();
+        let received = Arc::clone(&requests);
+        let service = service_fn(move |request: Request<Incoming>| {
+            let path = request.uri().path();
+            received.lock().push(format!("{} {path}", request.method()));
+            let (status, body) = match path {
+                "/version" => (
+                    200,
+                    json!({"Components": [{"Name": "Flotilla", "Version": version}]}),
+                ),
+                "/missing" => (404, json!({"message": "No such thing"})),
+                _ => (200, json!({})),
+            };
+            let response = Response::builder()
+                .status(status)
+                .body(full(Bytes::from(body.to_string())));
+            std::future::ready(Ok::<_, Infallible>(response.expect("a response")))
+        });
+        spawn_detached(tracing::Span::none(), async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let server = hyper::server::conn::http1::Builder::new();
+                let connection = server.serve_connection(TokioIo::new(stream), service.clone());
+                spawn_detached(tracing::Span::none(), async { drop(connection.await) });
+            }
+        });
+        let address = Address {
+            endpoint: endpoint.parse().expect("an endpoint"),
+            origin: Origin::Flag,
+        };
+        (Client::of_manager(address).await, requests)
+    }
+
+    #[tokio::test]
+    async fn an_old_manager_gets_no_change_and_serves_only_a_backup() {
+        let (client, requests) = manager("0.1.0").await;
+        let is_refused = |result: Result<Value, Error>| matches!(result, Err(Error::TooOld { .. }));
+        assert!(is_refused(client.post("/change", &0).await));
+        assert_eq!(*requests.lock(), ["GET /version"]);
+        assert!(is_refused(client.get("/list").await));
+        assert!(is_refused(client.get("/missing").await));
+        assert!(client.download("/file", &mut io::sink()).await.is_err());
+        let mut backup = Vec::new();
+        client
+            .download(BACKUP, &mut backup)
+            .await
+            .expect("a backup");
+        assert_eq!(backup, b"{}");
+    }
+
+    #[tokio::test]
+    async fn the_version_is_checked_once_and_a_refusal_keeps_its_status() {
+        let (client, requests) = manager(OLDEST_SUPPORTED).await;
+        client.post_empty("/change").await.expect("accepted");
+        let missing = client.with_long_timeout().get::<Value>("/missing").await;
+        assert!(matches!(
+            missing,
+            Err(Error::Refused {
+                status: StatusCode::NOT_FOUND,
+                ..
+            })
+        ));
+        assert_eq!(
+            *requests.lock(),
+            ["GET /version", "POST /change", "GET /missing"]
+        );
+    }
 }

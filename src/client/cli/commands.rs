@@ -63,6 +63,9 @@ pub enum ClientCommand {
     /// Back up the cluster, then upgrade its managers one at a time
     ///
     /// The first problem stops the upgrade. Running the command again skips the managers that are done.
+    ///
+    /// This needs managers of version 0.4.0 or newer. For an older cluster, take a backup, stop all managers, install the
+    /// new version on each, and start them all.
     Upgrade(Upgrade),
     /// Remove Flotilla from all hosts, keeping your containers and data
     ///

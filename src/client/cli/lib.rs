@@ -53,6 +53,7 @@ mod status;
 mod superseded;
 mod team;
 mod user;
+mod version;
 mod volume;
 
 pub use address::Target;

@@ -248,9 +248,13 @@ impl Ls {
                 )?;
             }
         } else {
-            // An older manager does not measure disks.
-            let disks: Vec<_> = client.get(admin_api::DISKS).await.unwrap_or_default();
-            write!(out, "{}", table(&nodes, &disks, clock::now()))?;
+            // The list is needed most while the cluster has problems, so it does not depend on the disks.
+            let disks: Result<Vec<_>, _> = client.get(admin_api::DISKS).await;
+            let measured = disks.as_deref().unwrap_or_default();
+            write!(out, "{}", table(&nodes, measured, clock::now()))?;
+            if let Err(error) = disks {
+                writeln!(io::stderr(), "WARNING: disk usage is unknown: {error}")?;
+            }
         }
         Ok(())
     }

@@ -15,12 +15,15 @@ pub(crate) async fn remove(
     let path = format!("{}?report=1&force={force}", path(node));
     let client = client.with_long_timeout();
     let body = client.send(Method::DELETE, &path, Default::default());
-    Ok(serde_json::from_slice(&body.await?).unwrap_or_else(|_| {
-        let mut report = NodeRemoval::default();
-        report.problem =
-            Some("the leader has changed meanwhile, or is older than version 0.4".to_owned());
-        report
-    }))
+    let body = body.await?;
+    if !body.is_empty() {
+        return client.decode(&body);
+    }
+    // A new leader found the node removed already, and has no report.
+    Ok(NodeRemoval {
+        problem: Some("the leader has changed meanwhile".to_owned()),
+        ..NodeRemoval::default()
+    })
 }
 
 /// Formats a report. It is empty if nothing stays.

@@ -89,8 +89,7 @@ impl Plan {
             } else {
                 write!(out, "{}", text(&plan, count))?;
                 if let Some(loss) = &plan.loss {
-                    // An older manager has no standby copies.
-                    let volumes: Vec<_> = client.get(VOLUMES).await.unwrap_or_default();
+                    let volumes: Vec<_> = client.get(VOLUMES).await?;
                     write!(out, "{}", copies(&loss.node, &volumes))?;
                 }
             }

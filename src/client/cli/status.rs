@@ -266,7 +266,10 @@ mod tests {
                     node("c", "down", "active"),
                 ],
             },
-            work: Err(client::Error::Refused("no leader".to_owned())),
+            work: Err(client::Error::Refused {
+                status: http::StatusCode::SERVICE_UNAVAILABLE,
+                message: "no leader".to_owned(),
+            }),
             volumes: Ok(from_value(volumes).unwrap()),
             alerts: Ok(from_value(alerts).unwrap()),
         };

@@ -128,7 +128,7 @@ impl Upstream {
         *self.prober.lock() = Some(sender);
         serde_json::from_slice(&body).map_err(|_| match message(&body) {
             Some(message) if message != "page not found" => io::Error::other(message),
-            _ => io::Error::other("not a Flotilla manager, or too old"),
+            _ => io::Error::other("not a Flotilla manager"),
         })
     }
 

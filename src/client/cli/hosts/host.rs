@@ -168,6 +168,7 @@ impl Host {
             endpoint: manager_endpoint(self.target()),
             origin: Origin::Argument,
         })
+        .with_version_check()
     }
 
     /// Prepares a step that runs as the user who has logged in.

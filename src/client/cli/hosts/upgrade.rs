@@ -19,6 +19,7 @@ use crate::command::runtime;
 use crate::health::{Members, lines, name_of};
 use crate::settle::Settle;
 use crate::status::count;
+use crate::version;
 
 /// A manager that crashes soon after its start is noticed within this time.
 const STABLE: Duration = Duration::from_secs(10);
@@ -176,7 +177,7 @@ impl Upgrade {
     }
 }
 
-/// Fails unless these are the hosts of all managers, and all are healthy.
+/// Fails unless these are the hosts of all managers, and all are healthy and allow a rolling upgrade.
 async fn check_cluster(hosts: &[Host]) -> Result<Members> {
     check_one_cluster(hosts.iter().map(|it| &it.facts))?;
     if let Some(stopped) = hosts.iter().find(|it| !it.facts.has("is-running")) {
@@ -184,6 +185,9 @@ async fn check_cluster(hosts: &[Host]) -> Result<Members> {
             "the manager on {} is not running: start it, or remove it from the cluster",
             stopped.name()
         );
+    }
+    for host in hosts {
+        host.client().check_version().await?;
     }
     let Some(first) = hosts.first() else {
         bail!("none of these hosts has a manager");
@@ -254,11 +258,7 @@ fn is_leader(host: &Host, members: &Members) -> bool {
 
 /// Returns the numbers of the version in the output of `flotilla version`.
 fn numbers(text: &str) -> Vec<u64> {
-    let version = text.split(' ').nth(1).unwrap_or_default();
-    version
-        .split(['.', '-'])
-        .map_while(|it| it.parse().ok())
-        .collect()
+    version::numbers(text.split(' ').nth(1).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use api_compat::protocol::error::ApiError;
 use clap::Args;
 use flotilla_model::Endpoint;
 use flotilla_model::parse::read_duration;
+use http::StatusCode;
 use serde_json::Value;
 
 use crate::address::Target;
@@ -76,7 +77,10 @@ impl ImportSwarm {
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         with_client(&self.target, async |client| {
             let has_services = match client.get::<Value>("/swarm").await {
-                Err(client::Error::Refused(_)) if self.check => false,
+                Err(client::Error::Refused {
+                    status: StatusCode::SERVICE_UNAVAILABLE,
+                    ..
+                }) if self.check => false,
                 // Fail before creating anything if services are disabled.
                 outcome => outcome.map(|_| true)?,
             };

@@ -378,8 +378,10 @@ impl Side<'_> {
             }
             let path = format!("/services/{id}/update?version={version}&registryAuthFrom=spec");
             match self.client.post::<Value>(&path, &after["Spec"]).await {
-                Err(client::Error::Refused(why))
-                    if why.contains("out of sequence") && attempt < UPDATE_ATTEMPTS =>
+                // A concurrent update has no status of its own, but it changes the version.
+                Err(client::Error::Refused { .. })
+                    if attempt < UPDATE_ATTEMPTS
+                        && self.service(name).await?["Version"]["Index"] != *version =>
                 {
                     attempt += 1
                 }

@@ -49,7 +49,7 @@ impl Locations {
             for task in tasks.into_iter().filter(|_| !targets.is_empty()) {
                 let id = text(&task["Status"]["ContainerStatus"]["ContainerID"]);
                 let container: Value = match client.get(&format!("/containers/{id}/json")).await {
-                    Err(client::Error::Refused(_)) => {
+                    Err(client::Error::Refused { .. }) => {
                         found.unknown.insert(name_of(service).to_owned());
                         continue;
                     }

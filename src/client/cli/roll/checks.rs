@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use api_compat::extensions::labels;
 use flotilla_model::admin_api::{Loss, PLAN, Plan, PlanRequest, Stranded};
+use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -172,7 +173,10 @@ async fn must_return(client: &Client, id: &str) -> Result<bool> {
 async fn inspect(client: &Client, id: &str) -> Result<Value, client::Error> {
     let id = utf8_percent_encode(id, NON_ALPHANUMERIC);
     match client.get(&format!("/containers/{id}/json")).await {
-        Err(client::Error::Refused(why)) if why.starts_with("No such container") => Ok(Value::Null),
+        Err(client::Error::Refused {
+            status: StatusCode::NOT_FOUND,
+            ..
+        }) => Ok(Value::Null),
         other => other,
     }
 }
