@@ -129,7 +129,7 @@ impl S3 {
 
     /// Makes it the repository of a cluster.
     pub fn connect(&self, manager: &str) -> Result<()> {
-        process::succeed(&mut self.repository_command(manager)?, TIMEOUT).map(drop)
+        process::succeed(self.repository_command(manager)?.arg("--create"), TIMEOUT).map(drop)
     }
 
     /// Returns the output of `restic <line>`, which runs in [`Self::dir`].

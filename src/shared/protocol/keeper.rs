@@ -232,7 +232,7 @@ pub struct Proxy {
 pub enum Creation {
     /// Nothing.
     Never,
-    /// The repository, in a bucket that exists.
+    /// The repository, in a bucket that exists. Only a leader of version 0.4.0 requests this, during a rolling upgrade.
     Repository,
     /// The repository and its bucket.
     WithBucket,

@@ -51,7 +51,7 @@ pub(crate) fn missing_packs(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let password = cluster.manager.data().with_file_name("password");
     std::fs::write(&password, super::PASSWORD)?;
     let repository = format!(
-        "volume repository host2:{directory} --password-file {}",
+        "volume repository host2:{directory} --create --password-file {}",
         password.display()
     );
     cluster.flotilla(&repository)?.ok()?;
@@ -136,6 +136,11 @@ pub(crate) fn repository(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     lab.each(|host| server.add_host_name(host))?;
     cluster.ok("volume create host1/data")?;
     let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    let mut first = server.repository_command(&manager)?;
+    contains(
+        &cluster.docker().finish(&mut first, b"")?.error_text()?,
+        "--create",
+    )?;
     server.connect(&manager)?;
     cluster.flotilla("volume backup data")?.ok()?;
 

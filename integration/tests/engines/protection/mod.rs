@@ -157,7 +157,7 @@ fn use_directory(cluster: &Cluster, location: &str) -> Result<()> {
     let file = cluster.manager.data().with_file_name("password");
     std::fs::write(&file, format!("{PASSWORD}\r\n"))?;
     let line = format!(
-        "volume repository {location} --no-state --password-file {}",
+        "volume repository {location} --create --no-state --password-file {}",
         file.display()
     );
     cluster.flotilla(&line)?.ok().map(drop)

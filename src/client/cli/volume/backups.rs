@@ -1,6 +1,6 @@
 //! `flotilla volume repository`, `backup`, `snapshots` and `restore`.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -130,8 +130,7 @@ impl SetRepository {
             secret_key: variable("AWS_SECRET_ACCESS_KEY"),
             region: variable("AWS_DEFAULT_REGION").or_else(|| variable("AWS_REGION")),
             no_state: self.no_state,
-            // Scripts rely on the default, which creates a cluster's first repository.
-            create: (self.create || io::stdin().is_terminal()).then_some(self.create),
+            create: self.create,
             no_proxy: either("NO_PROXY").filter(|_| proxy.is_some()),
             proxy,
         }))

@@ -7,7 +7,7 @@ use flotilla_model::admin_api::{self, OpenedRepository, RepositoryRequest};
 use flotilla_model::{BackupRepository, NodeId, Sealed};
 use flotilla_planner::protection::backups;
 use flotilla_protocol::agent::Secret;
-use flotilla_protocol::keeper::{Job, Location, Outcome, Proxy, Repository};
+use flotilla_protocol::keeper::{Creation, Job, Location, Outcome, Proxy, Repository};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_state::protection::{self, RepositoryStep};
@@ -54,9 +54,10 @@ impl Protector {
         if request.password.is_empty() {
             return Err(invalid("the repository needs a password".to_owned()));
         }
-        let creation = self
-            .core
-            .view(|view| backups::creation(view, request.create));
+        let creation = match request.create {
+            true => Creation::WithBucket,
+            false => Creation::Never,
+        };
         let job = Job::Open(location.clone(), Secret(request.password.clone()), creation);
         let Outcome::Opened { repository, is_new } = self
             .core

@@ -11,9 +11,7 @@ use api_compat::volumes::create::check_local_name;
 use api_compat::volumes::protection::{BackupSchedule, Options};
 use flotilla_model::{Findings, NodeId, TeamName, Unprotectable, Volume, VolumeSpec};
 use flotilla_protocol::agent::{Kind, Secret};
-use flotilla_protocol::keeper::{
-    Bucket, Consistency, Creation, Location, Retention, Snapshot, Source,
-};
+use flotilla_protocol::keeper::{Bucket, Consistency, Location, Retention, Snapshot, Source};
 use flotilla_state::protection;
 use jiff::Timestamp;
 
@@ -235,15 +233,6 @@ fn host_and_region(host: &str, given: Option<&str>) -> (String, String) {
         ),
         Some(last) => (host.clone(), last.trim_start_matches("s3-").to_owned()),
         None => (host, given.to_owned()),
-    }
-}
-
-/// Decides what is created if a repository is missing. Unless the request says so, only a cluster's first one is.
-pub fn creation(view: &View<'_>, is_requested: Option<bool>) -> Creation {
-    match (is_requested, protection::repository(view.cluster)) {
-        (Some(true), _) => Creation::WithBucket,
-        (None, None) => Creation::Repository,
-        (Some(false), _) | (None, Some(_)) => Creation::Never,
     }
 }
 

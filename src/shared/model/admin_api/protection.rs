@@ -97,10 +97,8 @@ pub struct RepositoryRequest {
     pub region: Option<String>,
     /// Do not back up the cluster's state.
     pub no_state: bool,
-    /// Create the repository and its bucket if they are missing. By default, only a cluster's first repository is
-    /// created, and no bucket.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub create: Option<bool>,
+    /// Create the repository and its bucket if they are missing.
+    pub create: bool,
     /// The URL of the HTTP proxy through which nodes reach S3. It is not used if they reach only the server.
     pub proxy: Option<String>,
     /// The hosts that are reached without the proxy, as in `NO_PROXY`.

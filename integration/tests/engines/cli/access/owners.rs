@@ -470,7 +470,7 @@ fn restore(lab: &Lab) -> Result<()> {
     admin.write("password", "secret")?;
     shop.ok("docker run --rm -v data:/v busybox sh -c 'echo orders >/v/file'")?;
     admin.ok(&format!(
-        "flotilla volume repository {}:/srv/owners --no-state --password-file password
+        "flotilla volume repository {}:/srv/owners --create --no-state --password-file password
          flotilla volume backup data; flotilla volume restore data --to copy",
         lab.host(0).name()
     ))?;
