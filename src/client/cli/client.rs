@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: every wait has a timeout. Connection errors name the address and explain how to change it.
 //!
-//! **Invariant**: no change is sent to a manager that is too old, and nothing but a backup is read from it.
+//! **Invariant**: with a version check, a manager that is too old gets no change, and supplies only a backup.
 
 use std::future::{Future, pending};
 use std::io::{self, Write};
@@ -72,9 +72,8 @@ pub enum Error {
     },
     /// The manager is older than the previous release.
     #[error(
-        "the manager at {address} is older than version {OLDEST_SUPPORTED}, and cannot be used or upgraded by this \
-         program. To upgrade the cluster, run `flotilla backup FILE`, stop all managers, install the new version on \
-         each, and then start them all. Containers keep running meanwhile"
+        "the manager at {address} is older than version {OLDEST_SUPPORTED}: run `flotilla backup FILE`, stop all \
+         managers, upgrade each, and start them again. Containers keep running meanwhile"
     )]
     TooOld {
         /// The address.

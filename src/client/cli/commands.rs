@@ -64,8 +64,8 @@ pub enum ClientCommand {
     ///
     /// The first problem stops the upgrade. Running the command again skips the managers that are done.
     ///
-    /// This needs managers of version 0.4.0 or newer. For an older cluster, take a backup, stop all managers, install the
-    /// new version on each, and start them all.
+    /// Several managers must have version 0.4.0 or newer. If they are older, take a backup, stop all managers, upgrade
+    /// each, and start them again.
     Upgrade(Upgrade),
     /// Remove Flotilla from all hosts, keeping your containers and data
     ///

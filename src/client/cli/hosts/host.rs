@@ -164,11 +164,15 @@ impl Host {
 
     /// Returns a client for the manager on this host.
     pub(super) fn client(&self) -> Client {
+        self.client_for_any_version().with_version_check()
+    }
+
+    /// Returns a client that also accepts a manager that is too old for other commands.
+    pub(super) fn client_for_any_version(&self) -> Client {
         Client::new(Address {
             endpoint: manager_endpoint(self.target()),
             origin: Origin::Argument,
         })
-        .with_version_check()
     }
 
     /// Prepares a step that runs as the user who has logged in.

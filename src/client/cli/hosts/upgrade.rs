@@ -113,7 +113,7 @@ impl Upgrade {
         let Some(first) = due.first() else {
             return Ok(writeln!(out, "All managers run this program already")?);
         };
-        back_up(&first.host.client(), file, out).await?;
+        back_up(&first.host.client_for_any_version(), file, out).await?;
         let ready = ready_nodes(members);
         // A manager that is done may be the cause.
         let is_resumed = due.len() < steps.len();
@@ -125,7 +125,7 @@ impl Upgrade {
         for step in &due {
             let name = step.host.name();
             // The uploads may have taken long.
-            check_managers(&Members::read(&step.host.client()).await?)?;
+            check_managers(&Members::read(&step.host.client_for_any_version()).await?)?;
             writeln!(out, "{name}: upgrading")?;
             if let Err(error) = self.upgrade(step, &ready, out).await {
                 bail!(
@@ -143,7 +143,7 @@ impl Upgrade {
         out: &mut dyn Write,
     ) -> Result<()> {
         let host = step.host;
-        let client = step.host.client();
+        let client = step.host.client_for_any_version();
         host.run(&["install", step.package.format()]).await?;
         // A Debian package has restarted it.
         if !runs_staged(host).await? {
@@ -186,13 +186,16 @@ async fn check_cluster(hosts: &[Host]) -> Result<Members> {
             stopped.name()
         );
     }
-    for host in hosts {
-        host.client().check_version().await?;
+    // A single manager never meets another version, so it may be of any age.
+    if hosts.len() > 1 {
+        for host in hosts {
+            host.client().check_version().await?;
+        }
     }
     let Some(first) = hosts.first() else {
         bail!("none of these hosts has a manager");
     };
-    let members = Members::read(&first.client()).await?;
+    let members = Members::read(&first.client_for_any_version()).await?;
     check_managers(&members)?;
     let all = members.managers.len();
     let found = hosts.len();
