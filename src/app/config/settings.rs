@@ -141,8 +141,7 @@ pub struct Settings {
     /// Nodes that open the published ports of services: `all`, `off`, or constraints such as node.labels.edge==true
     /// [default: all]
     ///
-    /// The initial value is `off` if the cluster was created before version 0.3.0, with --entry-point off, or with
-    /// --entry-point-address.
+    /// The initial value is `off` if the cluster was created with --entry-point off or with --entry-point-address.
     #[arg(long, value_name = "NODES")]
     #[serde(deserialize_with = "text")]
     pub node_ingress: Option<String>,
@@ -307,22 +306,21 @@ pub struct Settings {
 
     /// What to do with the `deploy:` keys that Compose does not send: `apply` or `ignore` [default: apply]
     ///
-    /// These are `labels`, `placement.constraints` and `update_config.order`. A cluster that was created before version 0.4
-    /// starts with `ignore`.
+    /// These are `labels`, `placement.constraints` and `update_config.order`.
     #[arg(long, value_name = "ACTION")]
     #[serde(deserialize_with = "text")]
     pub deploy_keys: Option<String>,
 
     /// What to do about local edits to a bound directory that containers have written to: `warn` or `ignore` [default: warn]
     ///
-    /// A warning recreates the container. A cluster that was created before version 0.4 starts with `ignore`.
+    /// A warning recreates the container.
     #[arg(long, value_name = "ACTION")]
     #[serde(deserialize_with = "text")]
     pub local_edits: Option<String>,
 
     /// Number of revisions to keep of each Compose project and stack, up to 100 [default: 10]
     ///
-    /// Their images are not pruned. A cluster that was created before version 0.4 starts with 0.
+    /// Their images are not pruned.
     #[arg(long, value_name = "COUNT")]
     #[serde(deserialize_with = "text")]
     pub keep_revisions: Option<String>,
@@ -351,16 +349,13 @@ pub struct Settings {
     pub disk_limit: Option<String>,
 
     /// Disk usage at which a node's unused images are removed, or `off` [default: 85%]
-    ///
-    /// The initial value is `off` if the cluster was created before version 0.3.0.
     #[arg(long, value_name = "PERCENT")]
     #[serde(deserialize_with = "text_or_bool")]
     pub image_gc: Option<String>,
 
     /// Size of each of a new container's three log files, or `off` [default: 10MiB]
     ///
-    /// The limit applies to the json-file driver, unless the container or its engine sets max-size. The initial value
-    /// is `off` if the cluster was created before version 0.3.0.
+    /// The limit applies to the json-file driver, unless the container or its engine sets max-size.
     #[arg(long, value_name = "SIZE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub log_max_size: Option<String>,
