@@ -9,6 +9,7 @@
 //! image.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
 
 use serde::{Deserialize, Serialize};
 
@@ -52,16 +53,17 @@ struct Binding {
 }
 
 impl Requested {
-    /// Returns the client's body after an edit, with a record of what the edit changed. A record that the client sent
-    /// is replaced.
-    pub fn record_first(original: &[u8], edited: Vec<u8>) -> Vec<u8> {
-        record(original, edited, |_| Self::default(), None)
+    /// Returns the bytes of a client's body, with a record of its pending changes. A record that the client sent is
+    /// replaced.
+    pub fn record_first(mut body: Body<'_>) -> Vec<u8> {
+        let before = body.edit().root();
+        record(Some(before), body.finish(), |_| Self::default(), None)
     }
 
     /// Returns a body after a further edit, with the new changes added to its record. Pass `id` when the body goes to
     /// an engine.
     pub fn record_more(original: &[u8], edited: Vec<u8>, id: Option<&str>) -> Vec<u8> {
-        record(original, edited, std::convert::identity, id)
+        record(View::parse(original).ok(), edited, identity, id)
     }
 
     fn add_changes(&mut self, before: View<'_>, after: View<'_>) {
@@ -162,16 +164,19 @@ impl Requested {
     }
 }
 
-/// `carry_over` decides what remains of the record that `original` has.
+/// `carry_over` decides what remains of the record that `before` has.
 fn record(
-    original: &[u8],
+    before: Option<View<'_>>,
     edited: Vec<u8>,
     carry_over: impl FnOnce(Requested) -> Requested,
     id: Option<&str>,
 ) -> Vec<u8> {
     let labelled = || {
-        let before = View::parse(original).ok()?;
-        let after = View::parse(&edited).ok()?;
+        let before = before?;
+        let after = match edited.trim_ascii() == before.as_json().as_bytes() {
+            true => before,
+            false => View::parse(&edited).ok()?,
+        };
         let earlier = Requested::in_labels(before.get_folded("Labels"));
         let had_label = earlier.is_some();
         let mut record = earlier.map(carry_over).unwrap_or_default();
@@ -269,9 +274,10 @@ mod tests {
                 "LogConfig": {"Config": {"tag": "it"}},
             },
         });
-        let mut stored = request.clone();
-        stored["Env"] = json!(["TOKEN=hush"]);
-        let stored = Requested::record_first(&bytes(&request), bytes(&stored));
+        let text = bytes(&request);
+        let mut body = Body::parse(&text).expect("a body");
+        body.edit().set(&["Env"], r#"["TOKEN=hush"]"#);
+        let stored = Requested::record_first(body);
         let mut sent: Value = serde_json::from_slice(&stored).expect("JSON");
         sent["Image"] = json!("sha256:1f");
         sent["HostConfig"] = json!({
@@ -295,7 +301,7 @@ mod tests {
     fn client_cannot_supply_the_record() {
         let forged = json!({"id": "r1", "image": "other"}).to_string();
         let request = bytes(&json!({"Image": "it", "Labels": {labels::REQUESTED: forged}}));
-        let stored = Requested::record_first(&request, request.clone());
+        let stored = Requested::record_first(Body::parse(&request).expect("a body"));
         let sent = Requested::record_more(&stored, stored.clone(), Some("r1"));
         assert_eq!(inspect(&sent, "r1")["Config"]["Image"], "it");
     }

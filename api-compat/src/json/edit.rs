@@ -130,6 +130,11 @@ impl<'a> Edit<'a> {
         }
     }
 
+    /// Returns true if there are pending changes.
+    pub(crate) fn is_changed(&self) -> bool {
+        !self.replaced.is_empty() || !self.containers.is_empty()
+    }
+
     /// Applies the changes and returns the new document.
     pub fn finish(self) -> Vec<u8> {
         let mut patches = self.replaced;

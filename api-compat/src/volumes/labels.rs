@@ -23,25 +23,23 @@ pub fn normalise_create(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
         return Ok(None);
     };
     let root = edit.root();
-    let is_changed = normalise(&mut edit, root)?;
-    Ok(is_changed.then(|| edit.finish()))
+    normalise(&mut edit, root)?;
+    Ok(edit.is_changed().then(|| edit.finish()))
 }
 
-/// Checks the mounts of a container create request. Returns true if a label had to be normalised.
-pub fn normalise_mounts(body: &mut Body<'_>) -> Result<bool, ApiError> {
+/// Checks the mounts of a container create request, and normalises their labels.
+pub fn normalise_mounts(body: &mut Body<'_>) -> Result<(), ApiError> {
     let host = body.edit().root().get_folded("HostConfig");
     let mounts = host.and_then(|host| host.get_folded("Mounts"));
-    let mut is_changed = false;
     for mount in mounts.iter().flat_map(View::elements) {
         if let Some(options) = mount.get_folded("VolumeOptions") {
-            is_changed |= normalise(body.edit(), options)?;
+            normalise(body.edit(), options)?;
         }
     }
-    Ok(is_changed)
+    Ok(())
 }
 
-fn normalise<'a>(edit: &mut Edit<'a>, owner: View<'a>) -> Result<bool, ApiError> {
-    let mut is_changed = false;
+fn normalise<'a>(edit: &mut Edit<'a>, owner: View<'a>) -> Result<(), ApiError> {
     let given = owner.get_folded("Labels");
     let pairs: Vec<_> = given.iter().flat_map(View::string_pairs).collect();
     let label = |name: &str| {
@@ -65,10 +63,9 @@ fn normalise<'a>(edit: &mut Edit<'a>, owner: View<'a>) -> Result<bool, ApiError>
         })?;
         if given != kind {
             edit.replace(label.value, quote(kind));
-            is_changed = true;
         }
     }
-    Ok(is_changed)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -95,7 +92,7 @@ mod tests {
         };
         let given = container("SHARED");
         let mut body = Body::parse(given.as_bytes()).expect("a body");
-        assert_eq!(normalise_mounts(&mut body), Ok(true));
+        assert_eq!(normalise_mounts(&mut body), Ok(()));
         assert_eq!(body.finish(), container("shared").into_bytes());
     }
 }

@@ -5,6 +5,7 @@ use super::fields::text;
 use super::{Body, EngineNetwork, endpoints, with_network_id};
 use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::View;
+use crate::protocol::error::ApiError;
 
 impl<'a> Body<'a> {
     /// Adds labels to the container. They replace labels of the same name.
@@ -185,6 +186,15 @@ impl<'a> Body<'a> {
     /// Returns the underlying [`Edit`], for further changes.
     pub fn edit(&mut self) -> &mut Edit<'a> {
         &mut self.edit
+    }
+
+    /// Makes the pending changes visible to reads. If there are any, the new text is stored in `text` and parsed.
+    pub fn apply(self, text: &'a mut Vec<u8>) -> Result<Self, ApiError> {
+        if !self.edit.is_changed() {
+            return Ok(self);
+        }
+        *text = self.finish();
+        Self::parse(text)
     }
 
     /// Returns the bytes for the engine.

@@ -31,9 +31,8 @@ use super::bind_paths::survey;
 use crate::{Created, Error};
 
 impl Containers {
-    /// Like [`Self::create`], after finding or uploading the sources of the container's binds. `report` is `None` if the
-    /// client's files cannot be read. Adds to `warnings`.
-    pub fn create_with_binds<'a>(
+    /// Like [`Self::create`], after finding or uploading the sources of the container's binds.
+    pub(super) fn create_with_binds<'a>(
         &'a self,
         input: CreateInput<'a>,
         report: Option<&'a Report>,
@@ -44,11 +43,7 @@ impl Containers {
             .host_paths
             .iter()
             .any(|path| !is_everywhere(path));
-        let has_directory = input
-            .wanted
-            .labels
-            .iter()
-            .any(|(key, _)| key == labels::COMPOSE_DIRECTORY);
+        let has_directory = input.wanted.label(labels::COMPOSE_DIRECTORY).is_some();
         if !has_paths && !has_directory {
             return self.create(input);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::files::Report;
 use flotilla_model::parse::age;
 use flotilla_planner::scheduler::{Admission, CreateInput, Demand, Pin, Ticket, Unplaceable};
 use flotilla_runtime::clock;
@@ -21,6 +22,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const FRONT: usize = 8;
 
 impl Containers {
+    /// Makes one attempt of a client's create, and adds to `warnings`. `report` is `None` if the client's files cannot be
+    /// read. Fails with [`Error::Queued`] once a create that waits for capacity is due for its next attempt.
+    pub async fn attempt_create(
+        &self,
+        input: CreateInput<'_>,
+        report: Option<&Report>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Created, Error> {
+        let ticket = input.ticket;
+        let created = self.create_with_binds(input, report, warnings).await;
+        if let (Err(Error::Queued), Some(ticket)) = (&created, ticket) {
+            self.until_retry(ticket).await;
+        }
+        created
+    }
+
     /// Makes one attempt of a create that may wait. Fails with [`Error::Queued`] if it should be repeated.
     pub(super) async fn create_in_turn(
         &self,
@@ -71,7 +88,7 @@ impl Containers {
     }
 
     /// Waits until a queued create is due for its next attempt.
-    pub async fn until_retry(&self, ticket: Ticket) {
+    async fn until_retry(&self, ticket: Ticket) {
         let term = self.core.term();
         let position = || term.containers.queue.lock().position(ticket.id, FRONT);
         let before = position();

@@ -98,8 +98,28 @@ impl Periodic for Recording<'_> {
 }
 
 impl Projects {
+    /// Carries out a client's change of a service. If that is a `member` of a project, the change becomes part of a revision.
+    pub async fn with_revision<T>(
+        &self,
+        member: Option<(ProjectKey, impl AsRef<str>)>,
+        caller: &Caller,
+        change: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let Some((project, service)) = member else {
+            return change.await;
+        };
+        self.before_change(&project, service.as_ref()).await;
+        let outcome = change.await?;
+        let author = Author {
+            identity: caller.identity.clone(),
+            restored: None,
+        };
+        self.mark(&project, author, Some(service.as_ref()));
+        Ok(outcome)
+    }
+
     /// Records a project as it is before a client changes one of its services. A failure does not stop that change.
-    pub async fn before_change(&self, project: &ProjectKey, service: &str) {
+    async fn before_change(&self, project: &ProjectKey, service: &str) {
         // `docker stack deploy` changes each service once.
         let is_same_deploy = project.is_stack
             && self.unrecorded.lock().get(project).is_some_and(|changes| {
@@ -112,18 +132,6 @@ impl Projects {
                 changes.services.clear();
             }
         }
-    }
-
-    /// Notes that a client has changed a service.
-    pub fn after_change(&self, project: &ProjectKey, service: &str, caller: &Caller) {
-        self.mark(
-            project,
-            Author {
-                identity: caller.identity.clone(),
-                restored: None,
-            },
-            Some(service),
-        );
     }
 
     /// Adds a revision if one is due. Returns true if the project is now as its latest revision describes it.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::containers::create::Create;
+use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::constraint::Constraint;
 use api_compat::extensions::{labels, values};
 use api_compat::protocol::error::ApiError;
@@ -159,6 +159,14 @@ fn holds(key: &str, value: &str, starts_first: bool) -> bool {
 }
 
 impl Applied {
+    /// Sets the labels in a create body.
+    pub fn add_to(&self, body: &mut Body<'_>) {
+        if !self.labels.is_empty() {
+            let labels = self.labels.iter().map(|(name, value)| (&**name, &**value));
+            body.add_labels(&Vec::from_iter(labels));
+        }
+    }
+
     /// Sets the label `name` for a key. `current` is its value so far.
     fn set(&mut self, key: &str, name: &str, written: &str, current: Option<String>) {
         let value = written.replace("$$", "$");

@@ -63,7 +63,7 @@ pub use nodes::resources::Growth;
 pub use nodes::resources::check_generic;
 pub use nodes::resources::generic_claim;
 pub use nodes::resources::lacking;
-pub use nodes::resources::untracked_labels;
+pub(crate) use nodes::resources::untracked_warnings;
 pub use nodes::usage::Usage;
 pub use pins::is_precreated;
 pub use pins::needed_on;

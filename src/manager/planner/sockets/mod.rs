@@ -34,11 +34,7 @@ pub fn role_of(wanted: &Create<'_>, has_team: bool) -> Option<SocketRole> {
     if !binds_socket(wanted) {
         return None;
     }
-    match wanted
-        .labels
-        .iter()
-        .any(|(label, _)| label == labels::SOCKET)
-    {
+    match wanted.label(labels::SOCKET).is_some() {
         true => Some(SocketRole::Discovery),
         false => has_team.then_some(SocketRole::Deployer),
     }
@@ -52,6 +48,27 @@ pub fn binds_socket(wanted: &Create<'_>) -> bool {
 /// Returns true if a host path is that of the engine's socket once it is cleaned.
 pub fn is_socket(path: &str) -> bool {
     path.contains("docker.sock") && is_engine_socket(&clean(path))
+}
+
+/// Returns the warnings about the socket of a new container on `node`.
+pub fn warnings(
+    wanted: &Create<'_>,
+    has_team: bool,
+    node: &str,
+    has_other_nodes: bool,
+) -> Vec<String> {
+    let is_scoped = role_of(wanted, has_team).is_some();
+    let mut all = Vec::from_iter(label_warning(
+        wanted.label(labels::SOCKET).is_some(),
+        is_scoped,
+    ));
+    if wanted.mounts_engine_socket() && !is_scoped && has_other_nodes {
+        all.push(format!(
+            "this container is given the engine socket of node {node} and sees that node only: to work with the whole \
+             cluster, set DOCKER_HOST to the cluster's address in it instead"
+        ));
+    }
+    all
 }
 
 /// Returns the warning for a label that limits nothing.

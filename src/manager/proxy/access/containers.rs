@@ -45,8 +45,7 @@ pub(super) async fn create(
         None => Source::Client,
     };
     let body = exchange.read_body().await?;
-    // Labels from the Compose file need the same grants. The handler returns the warnings.
-    let (body, _) = crate::files::deploy_keys::apply(proxy, exchange, body)?;
+    let body = crate::files::deploy_keys::before_validation(proxy, exchange, body)?;
     let mut body = container::validate(team, &body, source)?;
     // A volume that seems new may exist on a node that has not synced yet.
     proxy.fleet.until_listed().await;

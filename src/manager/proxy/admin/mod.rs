@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::ApiVersion;
+use api_compat::containers::create::Body as CreateBody;
 use api_compat::containers::create::check_content_type;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
@@ -40,7 +41,7 @@ use bytes::Bytes;
 use flotilla_model::admin_api::{Node, RebalanceRequest};
 use flotilla_model::policy_settings::format_policy;
 use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
-use flotilla_planner::requests::containers::create::parse_body;
+use flotilla_planner::requests::containers::create::correct_labels;
 use flotilla_planner::scheduler::{CreateInput, WithVolumes};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -303,7 +304,9 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     let create = create.to_string();
     let count = request.count.unwrap_or(1);
     let mut corrected = Vec::new();
-    let (mut body, _) = parse_body(create.as_bytes(), None, &mut corrected)?;
+    let mut body = CreateBody::parse(create.as_bytes())?;
+    correct_labels(&mut body, None)?;
+    let mut body = body.apply(&mut corrected)?;
     let create = read_create(proxy, None, &mut body, ApiVersion::MAX).await?;
     let core = &proxy.manager.core;
     let id = RequestId::from_bytes(clock::random_bytes());

@@ -8,14 +8,16 @@ use api_compat::containers::features::{self, Feature};
 use api_compat::containers::restart_policy::RestartPolicy;
 use api_compat::extensions::container_ingress::IngressRequest;
 use api_compat::extensions::internal_objects::clear_reserved;
-use api_compat::extensions::labels;
 use api_compat::extensions::policies::Policies;
+use api_compat::extensions::{label_warnings, labels};
+use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::volumes::labels::normalise_mounts;
-use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy, TeamName};
+use flotilla_model::{Caller, InvalidStrategy, MissingBind, NodeId, RequestId, Strategy, TeamName};
 
+use crate::access::ownership;
 use crate::deploys::StartFirst;
-use crate::scheduler::CreateInput;
+use crate::scheduler::{CreateInput, untracked_warnings};
 use crate::view::{View, moves};
 
 /// A client's create request, completed from the cluster's state and the image.
@@ -81,23 +83,39 @@ impl<'a> CreateRequest<'a> {
     }
 }
 
-/// Parses a body, normalises its mounts' labels, clears and returns its reserved labels, and adds that of its team.
-/// `corrected` stores the text if it changes.
-pub fn parse_body<'a>(
-    bytes: &'a [u8],
+/// Normalises the labels of a body's mounts, clears and returns its reserved labels, and adds that of its team.
+pub fn correct_labels(
+    body: &mut Body<'_>,
     team: Option<&TeamName>,
-    corrected: &'a mut Vec<u8>,
-) -> Result<(Body<'a>, Vec<&'static str>), ApiError> {
-    let mut body = Body::parse(bytes)?;
-    let reserved = clear_reserved(&mut body);
+) -> Result<Vec<&'static str>, ApiError> {
+    let reserved = clear_reserved(body);
     if let Some(team) = team {
         body.add_labels(&[(labels::TEAM, team.as_str())]);
     }
-    if normalise_mounts(&mut body)? || !reserved.is_empty() || team.is_some() {
-        *corrected = body.finish();
-        body = Body::parse(corrected)?;
+    normalise_mounts(body)?;
+    Ok(reserved)
+}
+
+/// Returns the warnings about what a request does not achieve on its node. `reserved` comes from [`correct_labels`].
+pub fn warnings(
+    view: &View<'_>,
+    wanted: &Create<'_>,
+    reserved: &[&str],
+    has_team: bool,
+    node: NodeId,
+) -> Vec<String> {
+    let mut all = untracked_warnings(view, wanted);
+    all.extend(reserved.iter().copied().map(label_warnings::reserved));
+    let observed = view.inventory.node(node);
+    let image = observed.and_then(|node| node.images.find(&wanted.image));
+    let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
+    all.extend(label_warnings::of_container(wanted, image));
+    if !has_team {
+        let volumes = wanted.volumes.iter().map(|it| &*it.name);
+        let networks = wanted.networks.iter().map(|it| &**it);
+        all.extend(ownership::warnings(view.cluster, volumes, networks));
     }
-    Ok((body, reserved))
+    all
 }
 
 /// Returns true if the container takes host ports for the ports that its image exposes.

@@ -71,14 +71,17 @@ pub fn generic_claim(view: &View<'_>, requested: &GenericRequests, node: NodeId)
     generic::on_node(requested, &has.unwrap_or_default())
 }
 
-/// Returns the labels of a create that request resources which no node reports, so the cluster does not track them.
-pub fn untracked_labels(view: &View<'_>, wanted: &Create<'_>) -> Vec<String> {
+/// Returns a warning for each label that requests a resource which no node reports, so the cluster does not track it.
+pub(crate) fn untracked_warnings(view: &View<'_>, wanted: &Create<'_>) -> Vec<String> {
     let counted = view.cluster.tracked_resources(wanted.generic.clone());
     let is_uncounted = |name| wanted.generic.has(name) && !counted.has(name);
     let labels = wanted.labels.iter().map(|(label, _)| label);
     labels
         .filter(|label| generic::resource(label).is_some_and(is_uncounted))
-        .map(ToString::to_string)
+        .map(|label| format!(
+            "the label {label} reserves nothing, because no node declares that resource: declare it with `flotilla \
+             node update NODE --label-add {label}=COUNT`"
+        ))
         .collect()
 }
 

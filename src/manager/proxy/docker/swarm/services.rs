@@ -4,8 +4,8 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::{normalize, stored_spec};
+use flotilla_model::ServiceId;
 use flotilla_model::revision::ProjectKey;
-use flotilla_model::{Caller, ServiceId};
 use flotilla_planner::access::ownership;
 use flotilla_planner::requests::services::spec_change::ServiceUpdate;
 use flotilla_planner::requests::volumes::ignored_options;
@@ -45,8 +45,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             ServiceSpec::parse(&spec).ok()?.name,
         ))
     });
-    let created = recorded(
-        proxy,
+    let created = proxy.manager.projects.with_revision(
         member,
         caller,
         services.create_service(spec, auth, request, caller),
@@ -90,7 +89,11 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let caller = &exchange.peer.caller;
     let services = &proxy.manager.services;
     let updated = services.update_service(id, version, update, request, caller);
-    let updated = recorded(proxy, member_of_stack(proxy, id), caller, updated).await;
+    let updated = proxy
+        .manager
+        .projects
+        .with_revision(member_of_stack(proxy, id), caller, updated)
+        .await;
     let service = proxy.manager.cluster().service(id).cloned();
     let matches_request = service
         .zip(requested)
@@ -190,31 +193,13 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let id = id_of(proxy, exchange.name())?;
     let services = &proxy.manager.services;
     let removed = services.remove_service(id, &exchange.peer.caller);
-    recorded(
-        proxy,
-        member_of_stack(proxy, id),
-        &exchange.peer.caller,
-        removed,
-    )
-    .await
-    .map_err(from_manager)?;
-    Ok(reply::status(StatusCode::OK))
-}
-
-/// Carries out the change of a service. If it is the `member` of a stack, the change becomes part of a revision.
-async fn recorded<T, E>(
-    proxy: &Proxy,
-    member: Option<(ProjectKey, String)>,
-    caller: &Caller,
-    change: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let (Some((stack, service)), projects) = (member, &proxy.manager.projects) else {
-        return change.await;
-    };
-    projects.before_change(&stack, &service).await;
-    change
+    proxy
+        .manager
+        .projects
+        .with_revision(member_of_stack(proxy, id), &exchange.peer.caller, removed)
         .await
-        .inspect(|_| projects.after_change(&stack, &service, caller))
+        .map_err(from_manager)?;
+    Ok(reply::status(StatusCode::OK))
 }
 
 fn member_of_stack(proxy: &Proxy, id: ServiceId) -> Option<(ProjectKey, String)> {
