@@ -23,8 +23,8 @@ use crate::{IngressServer, Scope, Settings, is_in_use, lock};
 
 /// The route on which a manager reports its occupied ports.
 pub const TAKEN_PORTS_PATH: &str = "/flotilla/v1/managers/taken-ports";
-/// The interval between polls of a peer.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the leader fetches its peers' ports.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// A follower polls once in this many intervals. To list its listeners, a kernel visits its whole table of connections.
 const FOLLOWER_INTERVALS: usize = 12;
 /// Timeout for one poll.
@@ -94,7 +94,7 @@ impl IngressServer {
                     taken.extend(responses.into_iter().flatten());
                 }
                 for _ in 0..FOLLOWER_INTERVALS {
-                    tokio::time::sleep(POLL_INTERVAL).await;
+                    tokio::time::sleep(REFRESH_INTERVAL).await;
                     let core = &self.manager.core;
                     if core.leader() == Leader::Me || core.other_managers() != others {
                         break;

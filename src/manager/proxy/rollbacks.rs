@@ -29,6 +29,7 @@ use crate::server::cross_origin::Transport;
 use crate::server::internal_client::{InternalClient, escaped};
 use crate::{Proxy, access};
 
+/// The interval at which rollbacks are started, and at which they check their conditions, which include the time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Carries out the rollbacks of Compose projects whenever this manager leads. Never returns.

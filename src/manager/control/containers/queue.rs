@@ -15,9 +15,9 @@ use crate::leader::term::Term;
 use crate::{Created, Error};
 
 /// The longest time between two attempts.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest, however busy the cluster is.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of creates at the front of the queue that try again after each commit.
 const FRONT: usize = 8;
 
@@ -93,11 +93,11 @@ impl Containers {
         let position = || term.containers.queue.lock().position(ticket.id, FRONT);
         let before = position();
         let cluster = self.core.cluster();
-        let due = poll_until(POLL_INTERVAL, || {
+        let due = poll_until(MIN_RETRY_INTERVAL, || {
             let now = position();
             now.is_some() && (now != before || !Arc::ptr_eq(&cluster, &self.core.cluster()))
         });
-        let _ = tokio::time::timeout(RETRY_INTERVAL, due).await;
+        let _ = tokio::time::timeout(MAX_RETRY_INTERVAL, due).await;
     }
 
     /// Returns what the waiting creates request. Only the leader knows them.

@@ -10,7 +10,6 @@ use flotilla_engine::EngineReply;
 use flotilla_model::{ContainerId, Placement, RequestId};
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::poll_until;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
 
@@ -21,8 +20,8 @@ use crate::{Error, Leader};
 
 /// How long a retried request waits for the outcome of the original. Its node may have to resync first.
 pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
-/// The polling interval for the state.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The delay before a create tries again to take its name from an earlier attempt's container.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Returns the ID for the attempt with this number.
 pub(crate) fn id_of_attempt(request: RequestId, number: u8) -> RequestId {
@@ -61,8 +60,7 @@ impl Containers {
         for number in 0..=u8::MAX {
             let request = id_of_attempt(input.request, number);
             // Reconciliation either finds the container or releases the reservation.
-            let decided = poll_until(POLL_INTERVAL, || {
-                let cluster = self.core.cluster();
+            let decided = self.core.until_state(|cluster| {
                 let placement = cluster.placement(request);
                 placement.is_none_or(|placement| placement.container.is_some())
             });
@@ -98,7 +96,7 @@ impl Containers {
         let is_leaving = is_own && self.core.cluster().placement_of(holder).is_none();
         let is_late = is_leaving && clock::instant() < deadline;
         if is_late {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         is_late
     }

@@ -19,7 +19,8 @@ use parking_lot::Mutex;
 use crate::background::{Attempt, Concurrent, WorkAttempts};
 use crate::{Core, Error, Images, Leadership};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which the leader looks for nodes whose check is due.
+const SCHEDULING_INTERVAL: Duration = Duration::from_millis(250);
 const CONCURRENT_CHECKS: usize = 8;
 /// The interval is at least this long for each node, so a large cluster makes five checks a second.
 const SPACING: Duration = Duration::from_millis(200);
@@ -60,7 +61,7 @@ impl Concurrent for DiskChecks<'_> {
     type Work = NodeId;
 
     fn changed(&self) -> impl Future<Output = ()> + Send {
-        tokio::time::sleep(POLL_INTERVAL)
+        tokio::time::sleep(SCHEDULING_INTERVAL)
     }
 
     fn due(&self) -> Vec<NodeId> {

@@ -18,7 +18,7 @@ use super::helper::{SECRETS_DIRECTORY, TIMEOUT};
 use crate::Error;
 use crate::background::Periodic;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const RESTORATION_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The background task that checks each exited container with a restart policy, once per run and engine start.
 pub(super) struct SecretRestoration<'a> {
@@ -47,7 +47,7 @@ impl Periodic for SecretRestoration<'_> {
     type Error = Error;
 
     fn pause(&self) -> Duration {
-        POLL_INTERVAL
+        RESTORATION_INTERVAL
     }
 
     async fn run(&mut self) -> Result<(), Error> {

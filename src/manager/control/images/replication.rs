@@ -14,7 +14,7 @@ use crate::Error;
 use crate::background::Periodic;
 
 /// The interval between checks. It also limits the bandwidth that replication uses.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const REPLICATION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The background task that replicates the images that exist on only one node.
 pub(crate) struct Replication<'a>(pub(crate) &'a Arc<Images>);
@@ -24,7 +24,7 @@ impl Periodic for Replication<'_> {
     type Error = Error;
 
     fn pause(&self) -> Duration {
-        POLL_INTERVAL
+        REPLICATION_INTERVAL
     }
 
     async fn run(&mut self) -> Result<(), Error> {

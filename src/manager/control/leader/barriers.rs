@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::{ContainerId, Key};
+use flotilla_model::{ContainerId, Key, Placement};
 use flotilla_planner::reconcile::{Action, Progress, reconcile_with};
 use flotilla_planner::view::View;
 use flotilla_runtime::wait::{either, next, wait_until};
@@ -15,6 +15,12 @@ use crate::leader::term::Term;
 
 /// How long a client waits for the commands that follow from observations.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns what the inventory knows of a placement, for [`Core::until_view`]: its node and its container.
+pub(crate) fn keys_of(placement: &Placement) -> Vec<Key> {
+    let container = placement.container.map(Key::Container);
+    Vec::from_iter(container.into_iter().chain([Key::Node(placement.node)]))
+}
 
 impl Core {
     /// Waits until the committed state meets a condition, which is checked after each commit and so must be cheap.

@@ -14,7 +14,7 @@ use super::Core;
 use crate::Error;
 use crate::background::Periodic;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// The logs per round, which bounds what a crash loop of many replicas adds to the Raft log.
 const LOGS_PER_ROUND: usize = 4;
 /// Older failures are not copied. Their logs may have been evicted.
@@ -41,7 +41,7 @@ impl Periodic for FailedTaskLogs<'_> {
     type Error = Error;
 
     fn pause(&self) -> Duration {
-        POLL_INTERVAL
+        ROUND_INTERVAL
     }
 
     async fn run(&mut self) -> Result<(), Error> {

@@ -161,6 +161,11 @@ impl Log {
         self.0.is_over.load(Ordering::Acquire) || self.0.raft_term.is_some_and(is_lost)
     }
 
+    /// Waits until Raft's status shows that the term is over.
+    pub(super) async fn until_lost(&self) {
+        wait_until(|| next(self.0.store.status()), || self.is_over()).await;
+    }
+
     /// Maps a failed proposal to an error. A leader with a full disk steps down if it has peers, so the command is
     /// retried at the next leader.
     fn not_committed(&self, error: ProposeError) -> Error {

@@ -2,7 +2,7 @@
 
 mod access;
 pub(crate) mod attempts;
-mod barriers;
+pub(crate) mod barriers;
 mod certificates;
 mod clock_changes;
 mod expected_state;

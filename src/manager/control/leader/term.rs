@@ -13,6 +13,7 @@ use flotilla_planner::reconcile::Backlogs;
 use flotilla_planner::scheduler::Scheduler;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
+use flotilla_runtime::wait::either;
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -110,6 +111,11 @@ impl Term {
             return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
         }
         Ok(())
+    }
+
+    /// Waits until the term is over.
+    pub(crate) async fn until_over(&self) {
+        either(self.tasks.stopping().wait(), self.log.until_lost()).await;
     }
 
     /// Ends the term. Its remaining work cannot commit anything more.

@@ -26,8 +26,8 @@ use crate::networks::DefaultOptions;
 
 /// How long changes are batched.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
-/// The interval between checks that all nodes of a network are synced.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay before a network is planned again, if some of its nodes are not synced.
+const REQUEUE_DELAY: Duration = Duration::from_millis(100);
 /// How long `network connect` and `disconnect` wait until the container resolves the right names.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -97,7 +97,7 @@ impl SwitchPlanning<'_> {
         let mut round = Round::default();
         for network in core.view(|view| round.with_resolvers(view, &due)) {
             if !core.view(|view| round.is_known(view, network)) {
-                let again = clock::deadline(POLL_INTERVAL);
+                let again = clock::deadline(REQUEUE_DELAY);
                 self.term
                     .reconciler
                     .queue

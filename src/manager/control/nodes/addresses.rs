@@ -20,7 +20,7 @@ use super::Nodes;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_LOOKUPS: usize = 8;
 /// The interval between lookups for a node that does not respond, which may be because its address has changed.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval for a node that responds although its name does not resolve here, such as one behind an ssh jump host.
 const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval for all other nodes.
@@ -48,7 +48,7 @@ impl Nodes {
     pub(crate) async fn follow_addresses(self: Arc<Self>) {
         let mut last_lookups = BTreeMap::new();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(UNREACHABLE_INTERVAL).await;
             let due = self.due_for_lookup(&mut last_lookups);
             let refresh = |host| self.refresh_address(host);
             stream::iter(due)
@@ -112,7 +112,7 @@ impl Nodes {
 
 const fn interval(is_up: bool, is_resolved: bool) -> Duration {
     match (is_up, is_resolved) {
-        (false, _) => POLL_INTERVAL,
+        (false, _) => UNREACHABLE_INTERVAL,
         (true, false) => UNRESOLVED_INTERVAL,
         (true, true) => REFRESH_INTERVAL,
     }

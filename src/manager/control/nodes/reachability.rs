@@ -30,7 +30,7 @@ pub(super) const MAX_CONCURRENT_QUERIES: usize = 32;
 /// Timeout for the other managers' responses.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between checks of a node that only the leader cannot reach.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time after a node's timeout until it is down in the state too, unless another manager reaches it.
 const DECISION_DELAY: Duration = Duration::from_secs(3);
 /// The prefix of the health reason when only this follower cannot reach a node.
@@ -52,7 +52,7 @@ impl Nodes {
                 let down = Command::MarkNodeDown { node, reason };
                 this.core.log_failure(this.core.commit(down).await);
             }
-            Some(POLL_INTERVAL)
+            Some(RECHECK_INTERVAL)
         };
         term.spawn_pass_then(Pass::Reachability(node), check, decide);
     }

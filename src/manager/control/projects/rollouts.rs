@@ -18,7 +18,7 @@ use crate::background::Periodic;
 use crate::engine_calls::with_output;
 use crate::leader::term::Term;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The background task that follows the rollouts of stacks and the pre-deploy commands.
 pub(super) struct Rollouts<'a> {
@@ -31,7 +31,7 @@ impl Periodic for Rollouts<'_> {
     type Error = Error;
 
     fn pause(&self) -> Duration {
-        POLL_INTERVAL
+        PROGRESS_INTERVAL
     }
 
     async fn until_due(&mut self) {

@@ -8,38 +8,45 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{Snapshot, VolumeJob};
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::poll_until;
+use flotilla_runtime::wait::either;
 use parking_lot::Mutex;
 
 use super::Protector;
-use crate::Error;
+use crate::{Error, InProgress};
 
 /// How long a request waits for the result.
 const WAIT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a result is kept.
 const RETENTION: Duration = Duration::from_hours(1);
 
 /// The snapshots, and the volume that was filled.
 type Done = (Vec<Snapshot>, Option<String>);
 
-/// The results by ID, each with its time. `None` while an operation runs.
-pub(super) type Operations = Mutex<BTreeMap<String, Option<(Instant, Result<Done, Arc<Error>>)>>>;
+/// The operations of a term, by ID.
+#[derive(Debug, Default)]
+pub(super) struct Operations {
+    running: InProgress<String>,
+    results: Mutex<BTreeMap<String, Ended>>,
+}
+
+/// When an operation ended, and its result.
+type Ended = (Instant, Result<Done, Arc<Error>>);
 
 impl Protector {
     /// Waits a while for an operation. Fails if it has failed.
     pub async fn operation(&self, id: &str) -> Result<VolumeJob, Error> {
         let term = self.core.term();
         let operations = &term.protection.operations;
-        let has_ended = || !matches!(operations.lock().get(id), Some(None)) || term.log.is_over();
-        let _ = tokio::time::timeout(WAIT, poll_until(POLL_INTERVAL, has_ended)).await;
-        let unknown = "the job is unknown: if the leader has changed, run the command again";
-        let result = operations
-            .lock()
-            .get(id)
-            .cloned()
-            .filter(|_| !term.log.is_over());
-        let result = result.ok_or_else(|| Error::Rejected(ApiError::not_found(unknown)))?;
+        let id = id.to_owned();
+        let ended = either(operations.running.until_unmarked(&id), term.until_over());
+        let _ = tokio::time::timeout(WAIT, ended).await;
+        // Read in this order, because an operation stores its result before it ends.
+        let is_running = operations.running.contains(&id);
+        let result = operations.results.lock().get(&id).cloned();
+        if term.log.is_over() || !(is_running || result.is_some()) {
+            let unknown = "the job is unknown: if the leader has changed, run the command again";
+            return Err(Error::Rejected(ApiError::not_found(unknown)));
+        }
         let done = result
             .map(|(_, outcome)| outcome)
             .transpose()
@@ -47,7 +54,7 @@ impl Protector {
         let is_done = done.is_some();
         let (snapshots, restored_to) = done.unwrap_or_default();
         Ok(VolumeJob {
-            id: id.to_owned(),
+            id,
             is_done,
             snapshots,
             restored_to,
@@ -62,22 +69,19 @@ impl Protector {
         let term = self.core.term();
         let id = RequestId::from_bytes(clock::random_bytes()).to_string();
         term.ensure_current()?;
-        let is_recent = |ended: &(Instant, _)| clock::instant() < ended.0 + RETENTION;
-        term.protection
-            .operations
-            .lock()
-            .retain(|_, it| it.as_ref().is_none_or(is_recent));
-        term.protection.operations.lock().insert(id.clone(), None);
+        let operations = &term.protection.operations;
+        let is_recent = |_: &_, (at, _): &mut Ended| clock::instant() < *at + RETENTION;
+        operations.results.lock().retain(is_recent);
+        let running = operations.running.mark(id.clone());
         let own = Arc::clone(&term);
         let key = id.clone();
         term.tasks.spawn_until_stopped(
             tracing::info_span!(parent: None, "volume job"),
             async move {
                 let result = Box::pin(work).await.map_err(Arc::new);
-                own.protection
-                    .operations
-                    .lock()
-                    .insert(key, Some((clock::instant(), result)));
+                let results = &own.protection.operations.results;
+                results.lock().insert(key, (clock::instant(), result));
+                drop(running);
             },
         );
         self.operation(&id).await

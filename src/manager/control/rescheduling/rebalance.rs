@@ -29,8 +29,8 @@ use crate::leader::term::Term;
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 /// The same for automatic rebalancing, so that a flapping node receives no containers.
 const AUTOMATIC_QUIET_PERIOD: Duration = Duration::from_secs(600);
-/// The polling interval for the nodes.
-const POLL_INTERVAL: Duration = Duration::from_secs(180);
+/// The interval at which the balance of the nodes is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(180);
 /// The pause while containers move.
 const NEXT_STEP: Duration = Duration::from_secs(10);
 /// How long a recommendation is cached.
@@ -191,7 +191,7 @@ impl Periodic for AutoRebalance<'_> {
         if self.is_moving {
             NEXT_STEP
         } else {
-            POLL_INTERVAL
+            CHECK_INTERVAL
         }
     }
 

@@ -10,14 +10,13 @@ use api_compat::swarm::file_spec::FileSpec;
 use api_compat::swarm::task_files::TaskFile;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
-use flotilla_model::{Caller, FileId, Key, Placement, RequestId, ServiceFile, ServiceId, Task};
+use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
 use flotilla_planner::requests::services::rotation_plan::{
     Trial, may_change, plan, reload_order, trial,
 };
 use flotilla_planner::view::View;
 use flotilla_planner::view::services;
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cluster, Command, NewFile, Object};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{StreamExt as _, stream};
@@ -25,6 +24,7 @@ use raft_store::Blob;
 
 use super::Services;
 use crate::Error;
+use crate::leader::barriers::keys_of;
 use crate::leader::log::Proposal;
 use crate::services::task_files::WithFiles;
 
@@ -34,7 +34,6 @@ const MAX_CONCURRENCY: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the first task has to run after its signal before the others get theirs.
 const TRIAL_PERIOD: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Plan = BTreeMap<ServiceId, RotatedService>;
 
@@ -175,10 +174,9 @@ impl Services {
 
     /// Returns how a task does in the time after its signal.
     async fn watch_trial(&self, task: &Task) -> Trial {
-        let current = || self.core.view(|view| trial(view, task));
         let mut last = Trial::Running;
-        let ended = poll_until(POLL_INTERVAL, || {
-            last = current();
+        let ended = self.core.until_state(|_| {
+            last = self.core.view(|view| trial(view, task));
             last != Trial::Running
         });
         let _ = tokio::time::timeout(TRIAL_PERIOD, ended).await;
@@ -234,17 +232,8 @@ impl Services {
             let placement = Placement::clone(view.placement_of_task(task)?);
             Some((placement, services::observe(view, task).is_up()))
         };
-        let observed = |view: &View<'_>| match current(view) {
-            Some((
-                Placement {
-                    node,
-                    container: Some(id),
-                    ..
-                },
-                _,
-            )) => vec![Key::Node(node), Key::Container(id)],
-            _ => Vec::new(),
-        };
+        let observed =
+            |view: &View<'_>| current(view).map_or_else(Vec::new, |(it, _)| keys_of(&it));
         let mut found = None;
         let started = self.core.until_view(observed, |view| {
             found = current(view);

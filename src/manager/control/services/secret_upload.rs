@@ -39,7 +39,7 @@ use crate::helper_container::{HelperContainer, UploadSize};
 const IN_HELPER: &str = "/flotilla-files";
 /// Timeout for a container to have its files.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The polling interval.
+/// The interval at which the engine is asked whether the last file has arrived.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for the end of an upload, and for each removal.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -37,7 +37,7 @@ pub use self::renewal::validity as certificate_validity;
 /// The label of a certificate's secret with the time of its renewal.
 const RENEW: &str = "com.flotilla.acme.renew";
 /// The interval at which the leader checks for hosts that need a certificate.
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Time for a new route or account to reach the other managers.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for one certificate.
@@ -66,7 +66,7 @@ struct Timers {
 pub(crate) async fn manage_certificates(manager: &Manager) {
     let mut timers = Timers::default();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if manager.leader() != Leader::Me {
             continue;
         }

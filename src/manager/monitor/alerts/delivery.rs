@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{Alerter, DeliveryError};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const DELIVERY_INTERVAL: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// What this manager has sent, beyond what the state records.
@@ -51,7 +51,7 @@ impl Periodic for Delivery<'_> {
     fn pause(&self) -> Duration {
         match self.failures {
             0 if self.has_more => Duration::ZERO,
-            0 => POLL_INTERVAL,
+            0 => DELIVERY_INTERVAL,
             failures => BACKOFF.delay(failures),
         }
     }

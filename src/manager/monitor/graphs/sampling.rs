@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 
 use super::Graphs;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The resolution of the sampling interval.
+const TICK: Duration = Duration::from_secs(1);
 const CONCURRENT_NODES: usize = 8;
 /// The mean time between two requests, over all nodes.
 const SPACING: Duration = Duration::from_millis(10);
@@ -47,7 +48,7 @@ impl Periodic for Sampling<'_> {
     type Error = NotStored;
 
     fn pause(&self) -> Duration {
-        POLL_INTERVAL
+        TICK
     }
 
     /// Follows the setting, so that a shorter interval takes effect at once.
@@ -58,7 +59,7 @@ impl Periodic for Sampling<'_> {
             let interval = manager.cluster().policy().monitoring.sample_interval;
             match interval.filter(|_| manager.core.monitoring_term().is_some()) {
                 None => self.counters = Counters::default(),
-                Some(interval) if clock::instant() + POLL_INTERVAL / 2 < self.last + interval => {}
+                Some(interval) if clock::instant() + TICK / 2 < self.last + interval => {}
                 Some(_) => return,
             }
         }

@@ -14,7 +14,7 @@ use crate::reconcile::{Action, Job, Progress};
 use crate::view::View;
 
 /// The interval at which a container is reconciled during a deploy, because it depends on other containers and on the time.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEUE_DELAY: Duration = Duration::from_millis(250);
 
 /// What a deploy does with one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec
     if first.is_some_and(|(first, _)| first.request == placement.request) {
         actions.extend(outcome::decide(view, progress, &member.service));
     }
-    actions.push(Action::Requeue(POLL_INTERVAL));
+    actions.push(Action::Requeue(REQUEUE_DELAY));
     actions
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn rename(
         .iter()
         .any(|holder| holder.host.id == placement.node && holder.id != container.id);
     Some(if is_taken {
-        Action::Requeue(POLL_INTERVAL)
+        Action::Requeue(REQUEUE_DELAY)
     } else {
         run(DeployJob::Rename, container)
     })

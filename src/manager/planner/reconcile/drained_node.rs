@@ -12,7 +12,7 @@ use super::Action;
 use crate::view::{View, moves, services};
 
 /// Requeue interval for a node whose containers are waiting for their replacements.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REQUEUE_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut on_node = view.cluster.placements_on(node);
@@ -31,7 +31,7 @@ pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     }
     let mut jobs = deferred::deferred_on(view.cluster, node);
     if jobs.any(|job| must_keep_running(view, node, job)) {
-        actions.push(Action::Requeue(POLL_INTERVAL));
+        actions.push(Action::Requeue(REQUEUE_DELAY));
     }
     actions
 }

@@ -14,7 +14,7 @@ use super::{Action, Job};
 use crate::view::View;
 
 /// Requeue interval while the destination is not known to have the data.
-const INSTALLATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const INSTALLATION_REQUEUE_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns the actions for the volumes that leave a node, or have left it.
 pub(super) fn leaving(view: &View<'_>, node: NodeId) -> Vec<Action> {
@@ -38,7 +38,7 @@ fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
     if protection::is_installing(view.cluster, name)
         || volume_holds::check_all(view.cluster, [name]).is_err()
     {
-        return Some(INSTALLATION_POLL_INTERVAL);
+        return Some(INSTALLATION_REQUEUE_DELAY);
     }
     let last = volume_moves::last_move_from(view.cluster, node, name)?;
     let until = volume_moves::source_copy_kept_until(view.cluster, node, name)?;
@@ -46,7 +46,7 @@ fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
     // A destination that has just fallen silent is not marked down yet.
     let is_unsure = !view.is_observable(last.to) && !has_failed_since(view, last);
     let remaining = remaining.filter(|remaining| !remaining.is_zero());
-    remaining.or(is_unsure.then_some(INSTALLATION_POLL_INTERVAL))
+    remaining.or(is_unsure.then_some(INSTALLATION_REQUEUE_DELAY))
 }
 
 /// Returns the command that keeps a node's former copy for good, as a superseded volume. Its destination has failed

@@ -21,7 +21,7 @@ use flotilla_state::deferred;
 use super::View;
 
 /// The wait for a check that is in progress. Its result triggers reconciliation sooner.
-const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_REQUEUE_DELAY: Duration = Duration::from_secs(5);
 /// The most pairs of a container and a node that one list compares to explain waits. All containers of 50 nodes with
 /// 80 each are within it.
 const MAX_EXPLAINED_PAIRS: usize = 200_000;
@@ -57,7 +57,7 @@ impl View<'_> {
         let evidence = &seen.evidence;
         let is_checked = evidence.host != HostStatus::Unknown && evidence.serving.is_some();
         Some(match rest.is_zero() && !is_checked {
-            true => CHECK_POLL_INTERVAL,
+            true => CHECK_REQUEUE_DELAY,
             false => rest,
         })
     }

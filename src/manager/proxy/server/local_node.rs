@@ -23,8 +23,8 @@ use crate::Proxy;
 use crate::server::listener::{Audience, Listener, serve_to};
 use crate::server::node_scope::Scope;
 
-/// Reconciliation interval. The paths visible to the engine may change.
-const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// The paths visible to the engine may change at any time.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 /// The mode of the sockets until they get that of the engine's. They ignore the roles of users, so the manager's group
 /// must not reach them.
 const OWNER_ONLY: u32 = 0o600;
@@ -159,7 +159,7 @@ async fn report(directory: Option<PathBuf>, proxy: &Proxy) {
     loop {
         let reported = reconcile(directory.as_deref(), &mut opened, proxy).await;
         let pause = match reported {
-            Ok(()) => POLL_INTERVAL,
+            Ok(()) => RECONCILE_INTERVAL,
             Err(error) => {
                 tracing::debug!(%error, "failed to report the local node");
                 RETRY_DELAY

@@ -18,6 +18,7 @@ use crate::leader::term::Term;
 const MAX_DELAY: Duration = Duration::from_secs(30);
 /// The time that an engine gives a container to exit, unless the container has its own.
 const DEFAULT_STOP_SECONDS: u32 = 10;
+/// The interval at which the engine is asked whether a container has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Stops a container that may be running. The caller checks the result.
