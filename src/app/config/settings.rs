@@ -187,7 +187,7 @@ pub struct Settings {
 
     /// Path of a flotilla-switch binary for nodes of another CPU architecture (repeatable)
     ///
-    /// Overlay networks need it on those nodes. See docs/networking.md.
+    /// Overlay networks need it on those nodes. See docs/install.md.
     #[arg(long, value_name = "FILE")]
     #[serde(deserialize_with = "many")]
     pub switch_image: Vec<String>,

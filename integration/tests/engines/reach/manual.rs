@@ -128,9 +128,12 @@ impl<'a> Reader<'a> {
         let commands = shell::commands(self.page.text);
         let name = self.page.name;
         for command in shell::quick_start().iter().skip(1) {
-            if command.contains("context") || name == "getting_started" {
+            if command.contains("context") {
                 self.run(command)?;
             }
+        }
+        if name == "getting_started" {
+            self.continue_from_init()?;
         }
         let mut rules = self.page.rules.to_vec();
         for (text, _) in &rules {
@@ -145,6 +148,17 @@ impl<'a> Reader<'a> {
             (self.follow_one(command, &own)).with_context(|| format!("{name}: {command}"))?;
         }
         Ok(())
+    }
+
+    /// Enables services, as `flotilla init` does, and runs the README's commands that follow it.
+    fn continue_from_init(&self) -> Result<()> {
+        self.run("docker swarm init")?;
+        let commands = shell::readme_commands("Five minutes to a cluster");
+        let init = commands
+            .iter()
+            .position(|it| it.starts_with("flotilla init"));
+        let init = init.context("the README does not run `flotilla init`")?;
+        commands[init + 1..].iter().try_for_each(|it| self.run(it))
     }
 
     fn follow_one(&mut self, command: &str, rules: &[(&str, Rule)]) -> Result<()> {

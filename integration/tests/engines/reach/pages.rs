@@ -1,5 +1,5 @@
-//! The task pages of the manual, each with what its commands take for granted. The tours of whole machines follow `hosts.md`
-//! and `install.md`.
+//! The task pages of the manual, each with what its commands take for granted. The tours of whole machines run those that
+//! change a machine.
 
 use integration::harness::{Case, case};
 
@@ -24,12 +24,8 @@ type Rules = &'static [(&'static str, Rule)];
 const TLS: &str = "--listen tcp://0.0.0.0:2376";
 const PACKAGE: Rule =
     Elsewhere("it changes the machine; the tours of whole machines install the package");
-const CROSS_BUILD: Rule = Elsewhere("it needs another toolchain, and is not tested");
 
-const GETTING_STARTED: Rules = &[
-    ("flotilla dashboard", Serves("http://")),
-    ("10.0.0.4", Means("host4")),
-];
+const GETTING_STARTED: Rules = &[("flotilla dashboard", Serves("http://"))];
 const ACCESS: Rules = &[
     (
         "docker run --cap-add",
@@ -122,28 +118,9 @@ const MONITORING: Rules = &[
     ("flotilla dashboard", Serves("http")),
     ("10.0.0.9", Means("127.0.0.1")),
 ];
-const NETWORKING: Rules = &[
-    ("apt-get", CROSS_BUILD),
-    ("rustup", CROSS_BUILD),
-    ("cargo build", CROSS_BUILD),
-];
 const OPERATIONS: Rules = &[
-    ("install ", PACKAGE),
-    ("groupadd", PACKAGE),
     ("usermod", PACKAGE),
-    ("systemctl daemon-reload", PACKAGE),
-    ("systemctl enable", PACKAGE),
-    (
-        "docker build -t flotilla",
-        Elsewhere("it needs a registry, and is not tested"),
-    ),
-    ("--name flotilla", Elsewhere("it needs that image")),
-    ("root@10.0.0.1", Means("root@host1")),
-    ("root@10.0.0.2", Means("root@host2")),
-    (
-        "doctor --config",
-        After("echo 'engine = [\"ssh://root@host1\"]' >/etc/flotilla.toml"),
-    ),
+    ("10.0.0.4", Means("host4")),
     (
         "alpha --endpoint ssh://root@10.0.1.2",
         Means("host1 --endpoint ssh://root@host1:22"),
@@ -204,7 +181,7 @@ pub(super) fn cases() -> Vec<Case> {
         page!("failures", "failures", "", FAILURES),
         page!("ingress", "ingress", "", INGRESS),
         page!("monitoring", "monitoring", "", MONITORING),
-        page!("networking", "networking", "", NETWORKING),
+        page!("networking", "networking", "", &[]),
         page!("operations", "operations", TLS, OPERATIONS),
         page!("rollbacks", "rollbacks", "", ROLLBACKS),
         page!("scheduling", "scheduling", "", SCHEDULING),

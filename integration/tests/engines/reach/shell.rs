@@ -27,10 +27,15 @@ pub(super) fn with_own_lab(
 
 /// Returns the commands of the README's "Try it without installing".
 pub(super) fn quick_start() -> Vec<String> {
+    readme_commands("Try it without installing")
+}
+
+/// Returns the commands of the README's section whose heading begins with this text.
+pub(super) fn readme_commands(heading: &str) -> Vec<String> {
     let mut sections = README.split("\n## ");
     commands(
         sections
-            .find(|it| it.starts_with("Try it without installing"))
+            .find(|it| it.starts_with(heading))
             .unwrap_or_default(),
     )
 }
