@@ -1,4 +1,4 @@
-//! Managers over thousands of simulated engines: performance bounds, heavy loads, and churn. See `docs/benchmarks.md`.
+//! Managers over thousands of simulated engines: performance bounds, heavy loads, and churn. See `docs/development/benchmarks.md`.
 //!
 //! Arguments name the parts to run. Without any, all but `churn` and `goals` run.
 //!

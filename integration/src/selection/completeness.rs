@@ -99,16 +99,16 @@ fn of_full_run(lists: &Lists, cases: &[String]) -> Vec<String> {
 }
 
 /// Returns the README's paragraphs, list items and table rows, each as one line. Code, headings and lines that end with a
-/// colon claim nothing, and neither do the sections for developers.
+/// colon claim nothing, and neither does anything from the references on.
 fn statements(readme: &str) -> Vec<String> {
     let prose = String::from_iter(readme.split("```").step_by(2));
     let prose = prose.replace("\n- ", "\n\n").replace("\n|", "\n\n|");
     let blocks = prose
         .split("\n\n")
-        .take_while(|it| !it.starts_with("| Reference"));
+        .take_while(|it| !it.starts_with("| **Reference"));
     let blocks = blocks.map(|block| Vec::from_iter(block.split_whitespace()).join(" "));
     let is_markup = |it: &str| {
-        ["#", "| Page", "|--"]
+        ["#", "| Chapter", "|--"]
             .iter()
             .any(|start| it.starts_with(start))
     };

@@ -602,7 +602,7 @@ fn metrics(lab: &Lab) -> Result<()> {
             "{series} is not {value}: {text}"
         );
     }
-    let grafana = include_str!("../../../docs/grafana.json");
+    let grafana = include_str!("../../../docs/operate/grafana.json");
     let words = grafana.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
     for name in words.filter(|word| word.starts_with("flotilla_") && !word.contains("service")) {
         ensure!(text.contains(name), "the Grafana dashboard asks for {name}");

@@ -187,14 +187,14 @@ pub struct Settings {
 
     /// Path of a flotilla-switch binary for nodes of another CPU architecture (repeatable)
     ///
-    /// Overlay networks need it on those nodes. See docs/install.md.
+    /// Overlay networks need it on those nodes. See docs/start/install.md.
     #[arg(long, value_name = "FILE")]
     #[serde(deserialize_with = "many")]
     pub switch_image: Vec<String>,
     /// Action when no node has a bind mount's source: `auto` uploads the client's files, `refuse` rejects the
     /// container, `create` mounts an empty directory [default: auto]
     ///
-    /// A single-node cluster treats `refuse` as `create`, as Docker does. See docs/bind-mounts.md.
+    /// A single-node cluster treats `refuse` as `create`, as Docker does. See docs/compose/bind-mounts.md.
     #[arg(long, value_name = "ACTION")]
     pub missing_bind: Option<String>,
     /// Maximum size of a file or directory that is uploaded for a bind mount [default: 1GiB]

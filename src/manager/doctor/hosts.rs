@@ -102,7 +102,7 @@ pub(crate) fn program<'a>(
     }
     SwitchImage::for_node(images, Program::Switch, &facts.arch).ok_or_else(|| {
         skipped(&format!("this build has no switch for {}", facts.arch))
-            .warning("build one and set `switch-image`; see docs/install.md")
+            .warning("build one and set `switch-image`; see docs/start/install.md")
     })
 }
 

@@ -117,7 +117,7 @@ impl<'a> Trial<'a> {
             match result {
                 Ok(value) => drop(results.insert(peer.number, value)),
                 Err(Failure(why)) => {
-                    let fix = "compare this host with the requirements in docs/hosts.md";
+                    let fix = "compare this host with the requirements in docs/start/hosts.md";
                     self.findings
                         .push((peer.number, self.plan.problem(why, fix)));
                 }

@@ -150,7 +150,7 @@ fn allow(port: Port, sources: &str) -> String {
     let protocol = port.protocol();
     let number = port.number;
     format!(
-        "allow it in each firewall on the way (see docs/hosts.md); on this host: `iptables -I INPUT -p {protocol} --dport {number} -s {sources} -j ACCEPT`"
+        "allow it in each firewall on the way (see docs/start/hosts.md); on this host: `iptables -I INPUT -p {protocol} --dport {number} -s {sources} -j ACCEPT`"
     )
 }
 

@@ -1,4 +1,4 @@
-//! The ports between hosts. `docs/hosts.md` has the same table.
+//! The ports between hosts. `docs/start/hosts.md` has the same table.
 
 use flotilla_planner::view::NETWORK_PORT;
 use flotilla_protocol::{ingress, keeper, tunnel};

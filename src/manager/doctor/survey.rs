@@ -259,7 +259,7 @@ impl<'a> Subject<'a> {
         let probe = self.probe.as_ref()?;
         let Some(program) = SwitchImage::for_node(&survey.images, Program::Agents, arch) else {
             let why = format!("not checked: this build has no agents for {arch}");
-            let fix = "build them and set `switch-image`; see docs/install.md";
+            let fix = "build them and set `switch-image`; see docs/start/install.md";
             self.findings.push(plan.problem(why, fix));
             return None;
         };

@@ -1,5 +1,5 @@
 //! The keeper: the agent that copies a node's volumes to standby nodes and to a restic repository. See
-//! `docs/architecture/volumes.md`.
+//! `docs/development/architecture/volumes.md`.
 //!
 //! ```text
 //! volume ── capture ──▶ stage ──┬── changed blocks ──▶ journal ──▶ standby copy ── install ──▶ volume

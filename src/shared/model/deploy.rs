@@ -1,4 +1,4 @@
-//! A *deploy* replaces all containers of one Compose service, or none. See `docs/architecture/deploys.md`.
+//! A *deploy* replaces all containers of one Compose service, or none. See `docs/development/architecture/deploys.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The history of a Compose project or a stack. See `docs/architecture/revisions.md`.
+//! The history of a Compose project or a stack. See `docs/development/architecture/revisions.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

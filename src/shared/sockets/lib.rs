@@ -1,4 +1,4 @@
-//! Carries connections from the scoped Docker sockets of containers to the leader. See `docs/architecture/agents.md`.
+//! Carries connections from the scoped Docker sockets of containers to the leader. See `docs/development/architecture/agents.md`.
 //!
 //! ```text
 //! container ── socket ── agent ── bridge (an exec instance) ── engine ── leader

@@ -1,4 +1,4 @@
-//! Unmodified CI runners, set up as `docs/ci.md` describes.
+//! Unmodified CI runners, set up as `docs/services/ci.md` describes.
 
 use std::path::Path;
 use std::process::Command;

@@ -344,7 +344,7 @@ fn http_graphs(lab: &Lab) -> Result<()> {
 
 fn rules(_: &Lab) -> Result<()> {
     let mut promtool = Command::new(install::promtool()?);
-    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml");
+    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/alerts.yml");
     let checked = promtool.args(["check", "rules", rules]).output()?;
     ensure!(checked.status.success(), "{checked:?}");
     Ok(())

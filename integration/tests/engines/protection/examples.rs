@@ -1,4 +1,4 @@
-//! The examples in `docs/backups.md`.
+//! The examples in `docs/recovery/backups.md`.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ use integration::wait;
 
 use crate::protection::contains;
 
-pub(super) const MANUAL: &str = include_str!("../../../../docs/backups.md");
+pub(super) const MANUAL: &str = include_str!("../../../../docs/recovery/backups.md");
 
 pub(crate) fn postgresql(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let server = S3::start(lab)?;

@@ -1,4 +1,4 @@
-//! The client's side of bind mounts, and `flotilla files`. See `docs/architecture/files.md`.
+//! The client's side of bind mounts, and `flotilla files`. See `docs/development/architecture/files.md`.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Files from clients: stores uploads, puts them on nodes, and removes unused ones. See `docs/architecture/files.md`.
+//! Files from clients: stores uploads, puts them on nodes, and removes unused ones. See `docs/development/architecture/files.md`.
 
 mod archive;
 mod collection;

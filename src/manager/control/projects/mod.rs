@@ -1,4 +1,4 @@
-//! Compose projects and stacks as a whole. See `docs/architecture/revisions.md`.
+//! Compose projects and stacks as a whole. See `docs/development/architecture/revisions.md`.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -1,5 +1,5 @@
 //! Backs up volumes, and keeps their standby copies. The keepers on the nodes move the data. See
-//! `docs/architecture/volumes.md`.
+//! `docs/development/architecture/volumes.md`.
 //!
 //! | module | purpose |
 //! | --- | --- |

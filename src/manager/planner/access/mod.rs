@@ -1,4 +1,4 @@
-//! Decides what a client may do. See `docs/architecture/access.md`.
+//! Decides what a client may do. See `docs/development/architecture/access.md`.
 //!
 //! | module | decides |
 //! | --- | --- |

@@ -1,5 +1,5 @@
 //! Node agents: which nodes need an ingress, a tunnel, a keeper or a socket agent, their configurations, and the steps
-//! that get them there. See `docs/architecture/agents.md`.
+//! that get them there. See `docs/development/architecture/agents.md`.
 //!
 //! **Invariant**: containers that the leader has not observed yet keep their traffic, and delay no other change.
 

@@ -1,4 +1,4 @@
-//! Replaces the containers of a Compose service as a whole, behind the stock client. See `docs/architecture/deploys.md`.
+//! Replaces the containers of a Compose service as a whole, behind the stock client. See `docs/development/architecture/deploys.md`.
 //!
 //! | module | decides |
 //! | --- | --- |

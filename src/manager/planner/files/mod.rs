@@ -1,4 +1,4 @@
-//! Decisions about bind mounts and files from clients. See `docs/architecture/files.md`.
+//! Decisions about bind mounts and files from clients. See `docs/development/architecture/files.md`.
 
 pub mod edits;
 pub mod on_node;

@@ -1,7 +1,7 @@
 //! Overlay networks: builds the engine requests that set up a network on one node.
 //!
 //! Each node has an ordinary bridge with the whole subnet, and allocates addresses from its own block. A small
-//! container, the *switch*, connects the bridges and serves DNS. See `docs/architecture/overlay.md` for the design.
+//! container, the *switch*, connects the bridges and serves DNS. See `docs/development/architecture/overlay.md` for the design.
 //!
 //! **Invariant**: the requests depend only on the network and the node's number, so all managers build the same ones.
 

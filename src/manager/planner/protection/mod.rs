@@ -1,4 +1,4 @@
-//! Decides the next steps for the backups and standby copies of volumes. See `docs/architecture/volumes.md`.
+//! Decides the next steps for the backups and standby copies of volumes. See `docs/development/architecture/volumes.md`.
 //!
 //! | module | subject |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Decides when a Compose project or a stack has a new revision, and what that contains. See `docs/architecture/revisions.md`.
+//! Decides when a Compose project or a stack has a new revision, and what that contains. See `docs/development/architecture/revisions.md`.
 //!
 //! **Invariant**: a revision describes what the cluster has. It never contains a part of a deploy that is known to be unfinished.
 

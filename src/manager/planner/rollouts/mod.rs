@@ -1,4 +1,4 @@
-//! Plans and follows the changes of a whole stack or project. See `docs/architecture/revisions.md`.
+//! Plans and follows the changes of a whole stack or project. See `docs/development/architecture/revisions.md`.
 //!
 //! | module | decides |
 //! | --- | --- |

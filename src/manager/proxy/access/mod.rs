@@ -1,4 +1,4 @@
-//! Enforces the decisions of [`flotilla_planner::access`] on Docker requests. See `docs/architecture/access.md`.
+//! Enforces the decisions of [`flotilla_planner::access`] on Docker requests. See `docs/development/architecture/access.md`.
 //!
 //! | file | responsibility |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! The audit log. Each manager keeps the requests of its own clients. See `docs/architecture/access.md`.
+//! The audit log. Each manager keeps the requests of its own clients. See `docs/development/architecture/access.md`.
 //!
 //! | file | responsibility |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Files that containers bind from clients' machines. See `docs/architecture/files.md`.
+//! Files that containers bind from clients' machines. See `docs/development/architecture/files.md`.
 
 pub(crate) mod deploy_keys;
 pub(crate) mod local_client;

@@ -1,4 +1,4 @@
-//! What the cluster stores about Compose projects and stacks as a whole. See `docs/architecture/revisions.md`.
+//! What the cluster stores about Compose projects and stacks as a whole. See `docs/development/architecture/revisions.md`.
 
 pub(crate) mod history;
 pub(crate) mod pre_deploy;

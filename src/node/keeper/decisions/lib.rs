@@ -1,5 +1,5 @@
 //! The decisions of the keeper. They take its configuration, the time and what it has observed, and return what to do.
-//! The keeper carries them out on a host, and the simulation on simulated hosts. See `docs/architecture/volumes.md`.
+//! The keeper carries them out on a host, and the simulation on simulated hosts. See `docs/development/architecture/volumes.md`.
 //!
 //! | module | decides |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Files that containers bind from a client's machine. See `docs/architecture/files.md`.
+//! Files that containers bind from a client's machine. See `docs/development/architecture/files.md`.
 
 mod binds;
 mod deploy_keys;
