@@ -1,11 +1,14 @@
-//! Upgrades of old logs, beside a peer that has only the handshake of older versions.
+//! Upgrades of old logs: those of the releases, and one beside a peer that has only the handshake of older versions.
 
+use flotilla_model::Policy;
+use flotilla_model::policy_settings::format_policy;
 use flotilla_state::BASE_LEVEL;
 use raft_store::{Change, FRAME_BYTES, MemberId, Message};
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::purpose::LOG_V1;
+use crate::storage::recovery::restore;
 
 /// A member that runs version 0.4.0 or an older one.
 struct OlderPeer {
@@ -106,4 +109,65 @@ async fn version_0_4_gets_raft_messages() {
     let peer = OlderPeer::add(&machine, BASE_LEVEL).await;
     assert!(peer.is_answered_by(&machine).await);
     assert!(peer.receives(&peer.listen().await).await);
+}
+
+/// Returns a data directory with a release's data: a backup that is restored, or the directory of a cluster's only manager.
+/// Neither has another member, so no address in the fixture is dialled.
+fn stored(release: &str, part: &str) -> TempDir {
+    let fixture = directory();
+    let archive = format!(
+        "{}/tests/stored/{release}.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let mut tar = std::process::Command::new("tar");
+    tar.args(["-xzf", &archive, "--no-same-owner", "-C"]);
+    assert!(tar.arg(fixture.path()).status().expect("runs").success());
+    let source = fixture.path().join(part);
+    let data = directory();
+    if source.is_dir() {
+        std::fs::rename(source, data.path()).expect("moved");
+    } else {
+        restore(&source, data.path()).expect("restored");
+    }
+    data
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_of_each_release_is_raised_with_safe_settings() {
+    const KEYS: [&str; 7] = [
+        "deploy-keys",
+        "image-gc",
+        "keep-revisions",
+        "local-edits",
+        "log-max-size",
+        "missing-bind",
+        "node-ingress",
+    ];
+    let defaults = format_policy(&Policy::default());
+    for (release, part, expected) in [
+        ("3f221b0", "entries", "image-gc=off node-ingress=off"),
+        ("3f221b0", "snapshot", "image-gc=off node-ingress=off"),
+        ("dae70c0", "backup", "image-gc=off node-ingress=off"),
+        // These managers had --entry-point-address.
+        ("b0b89726", "backup", "node-ingress=off"),
+        ("5583b248", "backup", "keep-revisions=5 node-ingress=off"),
+    ] {
+        let mut data = stored(release, part);
+        // The second start reads what the first has stored.
+        for _ in 0..2 {
+            let machine = Machine::start(data, None).await;
+            assert_eq!(level(&machine), BASE_LEVEL, "{release}");
+            let cluster = machine.managers.store.view();
+            assert_eq!(flotilla_state::audit(&cluster), []);
+            let settings = format_policy(cluster.policy());
+            let changed = KEYS
+                .into_iter()
+                .filter(|key| settings[*key] != defaults[*key]);
+            let changed: Vec<_> = changed
+                .map(|key| format!("{key}={}", settings[key]))
+                .collect();
+            assert_eq!(changed.join(" "), expected, "{release} {part}");
+            data = machine.stop().await;
+        }
+    }
 }
