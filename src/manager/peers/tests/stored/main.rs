@@ -5,6 +5,7 @@
 
 mod encrypted;
 mod format1;
+mod projects;
 mod three_managers;
 
 use std::fs;
