@@ -8,7 +8,7 @@ use integration::ledger::Run;
 use super::workload::TIMEOUT;
 
 /// A kind of database. Its name is also that of its container and of its volume.
-pub(super) struct Database {
+pub(crate) struct Database {
     pub(super) name: &'static str,
     pub(super) image: &'static str,
     /// The mount point of its volume.
@@ -29,7 +29,7 @@ pub(super) struct Database {
 
 pub(super) static ALL: [Database; 3] = [POSTGRESQL, MARIADB, SQLITE];
 
-const POSTGRESQL: Database = Database {
+pub(crate) const POSTGRESQL: Database = Database {
     name: "postgresql",
     image: "postgres:15",
     directory: "/var/lib/postgresql/data",

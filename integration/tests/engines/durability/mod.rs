@@ -5,12 +5,12 @@
 
 mod backups;
 mod cluster;
-mod databases;
+pub(crate) mod databases;
 mod faults;
 mod gateway;
 mod plan;
 mod scene;
-mod workload;
+pub(crate) mod workload;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;

@@ -32,15 +32,15 @@ const DAMAGE: [&str; 5] = [
 ];
 
 /// The clients of one database.
-pub(super) struct Workload {
+pub(crate) struct Workload {
     pub(super) database: &'static Database,
     address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    pub(super) ledger: Ledger,
+pub(crate) struct State {
+    pub(crate) ledger: Ledger,
     /// The first broken guarantee.
     violation: Option<String>,
     /// Why the last session ended.
@@ -54,7 +54,7 @@ pub(super) struct State {
 
 impl Workload {
     /// Listens for the database's containers.
-    pub(super) fn start(lab: &Lab, database: &'static Database) -> Result<Self> {
+    pub(crate) fn start(lab: &Lab, database: &'static Database) -> Result<Self> {
         let listener = TcpListener::bind((lab.gateway(), 0))?;
         let workload = Self {
             database,
@@ -81,7 +81,7 @@ impl Workload {
     }
 
     /// Starts the database's container.
-    pub(super) fn run(&self, docker: &Docker) -> Result<()> {
+    pub(crate) fn run(&self, docker: &Docker) -> Result<()> {
         let Database {
             name,
             image,
@@ -103,7 +103,7 @@ impl Workload {
     }
 
     /// Waits until a new session has checked the database and written a row. Fails if any guarantee was ever broken.
-    pub(super) fn audit(&self) -> Result<()> {
+    pub(crate) fn audit(&self) -> Result<()> {
         let name = self.database.name;
         let sessions = {
             let mut state = self.state();
@@ -126,14 +126,14 @@ impl Workload {
     }
 
     /// Returns the host on which the latest session writes.
-    pub(super) fn writer(&self) -> Option<String> {
+    pub(crate) fn writer(&self) -> Option<String> {
         self.state()
             .ledger
             .writer()
             .map(|(_, host)| host.to_owned())
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 }

@@ -93,8 +93,8 @@ impl Tour {
                 .env("IMAGE", install::busybox()?)
                 .env("USER_ADDRESS", &self.gateway);
             if step == "upgrade" {
-                script.env("LAST_COMMIT", releases::V0_3_0);
-                script.env("LAST_PROGRAM", releases::program(releases::V0_3_0)?);
+                script.env("LAST_COMMIT", releases::LAST);
+                script.env("LAST_PROGRAM", releases::program(releases::LAST)?);
             }
             for (name, vm) in [("ONE", &self.one), ("TWO", &self.two)] {
                 script.env(name, vm.ip().to_string());

@@ -260,7 +260,7 @@ step_remove() {
     prints . one 'docker ps -q'
 }
 
-# A cluster of the last release, whose overlay does not work on this kernel, gets the current package.
+# A cluster of the last release gets the current package.
 step_upgrade() {
     for host in one two; do
         $host 'docker ps -aq | xargs -r docker rm -f; docker network prune -f'
@@ -272,7 +272,7 @@ step_upgrade() {
     one 'apt-get install -qy --no-install-recommends /tmp/flotilla.deb'
     configure
     one 'systemctl enable --now flotilla; flotilla client-cert alice >&2; tar -c alice' | tar -x
-    eventually prints '^1$' one 'flotilla node ls | grep -cE "^\S*\s*one\b.*Ready"'
+    eventually both_ready
     flotilla settings strategy=binpack
     before=$(docker run -d --name old --restart always --stop-signal KILL -e constraint:node==one busybox sleep 6000)
 
