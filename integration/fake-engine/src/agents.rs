@@ -113,14 +113,12 @@ impl Engine {
 
     fn tell_agent(&self, id: &str, line: &str) -> Option<Report<Value>> {
         let mut state = self.lock();
-        let mut agent = state
-            .containers
-            .get(id)
-            .filter(|it| it.phase.is_up())?
-            .agent
-            .clone()?;
+        let container = state.containers.get(id).filter(|it| it.phase.is_up())?;
+        let is_incompatible = container.is_incompatible;
+        let mut agent = container.agent.clone()?;
         if let Request::<Value>::Configure(new) = serde_json::from_str(line).ok()?
             && new.revision >= agent.revision
+            && !is_incompatible
         {
             agent.configuration = match agent.kind {
                 Kind::Ingress => filled(new.configuration, agent.ingress())?,
@@ -154,7 +152,10 @@ impl Engine {
             revision: agent.revision,
             phase: agent.phase,
             error: None,
-            status: agent.status(),
+            status: match is_incompatible {
+                true => Some(json!({"unknown": true})),
+                false => agent.status(),
+            },
         };
         state.containers.get_mut(id)?.agent = Some(agent);
         Some(report)

@@ -108,6 +108,8 @@ pub struct Container {
     pub configuration: Option<Box<Configuration>>,
     /// Its state, if it is a node agent.
     pub agent: Option<Box<Agent>>,
+    /// It is a switch or an agent that rejects every configuration, and whose status no manager can read.
+    pub is_incompatible: bool,
 }
 
 impl Container {
@@ -146,6 +148,7 @@ impl Container {
             check: None,
             configuration: None,
             agent: None,
+            is_incompatible: false,
         }
     }
 }

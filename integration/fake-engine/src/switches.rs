@@ -28,6 +28,15 @@ impl Engine {
         }
     }
 
+    /// Makes its switches and agents those of a release whose messages the managers do not support.
+    pub fn make_programs_incompatible(&self) {
+        self.outdate_switches();
+        for container in self.lock().containers.values_mut() {
+            container.is_incompatible =
+                container.configuration.is_some() || container.agent.is_some();
+        }
+    }
+
     /// Returns true if the container with this ID is a switch or an agent.
     pub fn is_switch(&self, id: &str) -> bool {
         let state = self.lock();
@@ -44,6 +53,9 @@ impl Engine {
         let switch = state.containers.get_mut(id);
         let switch = switch.filter(|container| container.phase.is_up())?;
         let known = switch.configuration.as_mut()?;
+        if switch.is_incompatible {
+            return Some(r#"{"unknown":true}"#.to_owned());
+        }
         if let SwitchRequest::Configure(new) = order
             && new.revision >= known.revision
         {

@@ -22,7 +22,7 @@ use crate::snapshot::agents::{active_agents, check_keys, check_routes};
 use crate::steps::Crash;
 use crate::world::{World, WorldConfig};
 
-const SERVICE: &str = "web";
+pub(crate) const SERVICE: &str = "web";
 const SETTLE_TIME: Duration = Duration::from_secs(150);
 
 /// Simulates one seed, and returns the violations.
@@ -93,7 +93,7 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     )
 }
 
-async fn deploy(client: &Client) -> Result<(), String> {
+pub(crate) async fn deploy(client: &Client) -> Result<(), String> {
     client.init_swarm(1).await;
     require(client.enable_overlay().await, "the nodes got no addresses")?;
     for (key, value) in [

@@ -30,7 +30,7 @@ const KEEPER_FAULTS: [Fault; 5] = [
 
 /// What writes to the volume.
 #[derive(Clone, Copy)]
-enum Writer {
+pub(crate) enum Writer {
     /// The task of a service. With 0, it is restarted without a limit.
     Task {
         max_attempts: u64,
@@ -120,6 +120,11 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
 async fn deploy(client: &Client, writer: Writer) -> Result<(), String> {
     client.init_swarm(1).await;
     require(client.enable_overlay().await, "the nodes got no addresses")?;
+    deploy_writer(client, writer).await
+}
+
+/// Creates the volume and its writer.
+pub(crate) async fn deploy_writer(client: &Client, writer: Writer) -> Result<(), String> {
     let labels = json!({"com.flotilla.replica": "1s", "com.flotilla.failover": "auto", "com.flotilla.backup.verify": "10s"});
     let mounts = json!([{"Type": "volume", "Source": VOLUME, "Target": "/v"}]);
     let command = ["sleep", "100000"];
@@ -181,7 +186,7 @@ fn only_writer(client: &Client) -> Result<usize, String> {
     }
 }
 
-async fn writes_steadily(keepers: &Shared, when: &str) -> Result<(), String> {
+pub(crate) async fn writes_steadily(keepers: &Shared, when: &str) -> Result<(), String> {
     let before = keepers.lock().history.writes;
     let steps = 250;
     sleep(STEP * steps + STEP / 2).await;

@@ -285,6 +285,12 @@ fn agents_converge_after_faults() {
     }
 }
 
+#[test]
+fn incompatible_node_programs_are_replaced() {
+    let violations = simulate(flotilla_sim::upgrade_of_incompatible_programs());
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
 /// `FAILOVER_SEEDS` sets the number of seeds.
 #[test]
 fn a_volume_never_has_two_writers() {

@@ -2,7 +2,9 @@
 //! [keeper](crate::keeper) or the [socket agent](crate::sockets).
 //!
 //! As with a switch, they are JSON lines on the container's standard input and output, unknown fields are ignored, and
-//! new fields need a default. An agent responds to each request with a [`Report`].
+//! fields that the previous release lacks need a default. An agent responds to each line with a [`Report`].
+//!
+//! To replace an agent of any release, a leader needs only its [`Phase`], and its successor only the handover.
 //!
 //! **Invariant**: a [`Desired`] state replaces the previous one, except for the parts that it marks as [`Partial`].
 

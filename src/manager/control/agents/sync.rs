@@ -214,7 +214,9 @@ impl Agents {
             }
             _ => (REPORT_REQUEST.to_owned(), 0),
         };
-        let report = exchange(host, agent, &request, TIMEOUT, &|it| it.revision >= minimum).await;
+        // A retired agent needs no configuration, and one of another release may reject it.
+        let is_wanted = |it: &Report| it.revision >= minimum || it.phase == Phase::Retired;
+        let report = exchange(host, agent, &request, TIMEOUT, &is_wanted).await;
         let report = report.inspect_err(
             |error| tracing::debug!(node = %host.info.name, %error, "an agent does not respond"),
         );

@@ -1,9 +1,10 @@
 //! Parses the output of agents.
 
 use api_compat::protocol::stream::Decoder;
-use flotilla_protocol::agent::{self, Keys};
+use flotilla_protocol::agent::{self, Keys, Phase};
 use flotilla_protocol::{ingress, keeper, sockets, tunnel};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 /// The line that requests a report, after one that ends any partial line.
 pub const REPORT_REQUEST: &str = "\n\"report\"\n";
@@ -76,8 +77,19 @@ pub fn reports(mut output: &[u8]) -> Vec<Report> {
         .split_inclusive(|byte| *byte == b'\n')
         .filter(|line| line.ends_with(b"\n"));
     lines
-        .filter_map(|line| serde_json::from_slice(line).ok())
+        .filter_map(|line| serde_json::from_slice(line).ok().or_else(|| retired(line)))
         .collect()
+}
+
+/// Reads the report of a retired agent without its status, which may be that of any release.
+fn retired(line: &[u8]) -> Option<Report> {
+    let report: agent::Report<IgnoredAny> = serde_json::from_slice(line).ok()?;
+    (report.phase == Phase::Retired).then_some(Report {
+        revision: report.revision,
+        phase: report.phase,
+        error: report.error,
+        status: None,
+    })
 }
 
 #[cfg(test)]
@@ -93,6 +105,16 @@ mod tests {
                 .flat_map(|it| [&[1, 0, 0, 0, 0, 0, 0, it.len() as u8], it].concat());
             let found = reports(&frames.collect::<Vec<_>>());
             assert_eq!(found.iter().map(|it| it.revision).collect::<Vec<_>>(), [7]);
+        }
+    }
+
+    #[test]
+    fn an_unreadable_status_is_ignored_only_once_the_agent_has_retired() {
+        for (phase, expected) in [("active", 0), ("draining", 0), ("retired", 1)] {
+            let line = format!(r#"{{"revision":7,"phase":"{phase}","status":{{"a":1}}}}"#) + "\n";
+            let header = [1, 0, 0, 0, 0, 0, 0, line.len() as u8];
+            let found = reports(&[&header, line.as_bytes()].concat());
+            assert_eq!(found.len(), expected, "{phase}");
         }
     }
 }
