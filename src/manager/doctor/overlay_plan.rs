@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use flotilla_protocol::agent::Keys;
 use flotilla_protocol::configuration::{ENCRYPTED_FORMAT, FORMAT};
 use flotilla_protocol::port_check::{Request, Setup};
-use flotilla_protocol::{Configuration, Device, Mode, Subnet, tunnel};
+use flotilla_protocol::{Configuration, Device, Subnet, tunnel};
 
 use crate::paths::Peer;
 use crate::ports::{self, Port};
@@ -108,7 +108,6 @@ impl Plan {
                 vni: self.run >> 8,
                 port: self.port().number,
                 mtu: self.mtu.into(),
-                mode: Mode::Host,
             },
             peers: peers.collect(),
             former: Vec::new(),

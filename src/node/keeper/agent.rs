@@ -141,32 +141,25 @@ impl Agent for Keeper {
 
     /// Exits, which releases the lock and the port. The engine restarts the container, and it then stays idle.
     fn retire(&mut self) {
-        if self.configuration.lock().fences_handover {
-            // The successor may fail before it takes over the leases.
-            self.terminate();
-        } else if let Some(context) = self.context.get() {
-            context.host.freezer.announce_exit();
-            leave(context, true);
-        }
+        // The successor may fail before it takes over the leases.
+        self.terminate();
         process::exit(0);
     }
 
-    /// Waits for writers that their engine may be stopping too. The watchdog fences any others.
+    /// Waits for writers that their engine may be stopping too, and resumes those that a copy holds. The watchdog fences
+    /// any others.
     fn terminate(&mut self) {
-        if let Some(context) = self.context.get() {
-            fence::wait_for_termination(context);
-            // The watchdog would not know a container that starts now, so that is left to the next keeper.
-            leave(context, context.fence.leases().holders().is_empty());
+        let Some(context) = self.context.get() else {
+            return;
+        };
+        fence::wait_for_termination(context);
+        // The watchdog would not know a container that starts now, so that is left to the next keeper.
+        let may_start = context.fence.leases().holders().is_empty();
+        // No container is frozen again while this guard exists.
+        std::mem::forget(context.host.freezer.end_pauses());
+        if may_start {
+            context.with_situation(|it| context.host.stops.abandon(it));
         }
-    }
-}
-
-/// Resumes the writers that a copy holds, before the process exits.
-fn leave(context: &Context, may_start: bool) {
-    // No container is frozen again while this guard exists.
-    std::mem::forget(context.host.freezer.end_pauses());
-    if may_start {
-        context.with_situation(|it| context.host.stops.abandon(it));
     }
 }
 

@@ -37,8 +37,8 @@ pub(crate) enum Request {
     Leases(Vec<leases::Request>),
     /// Begins to send a generation of volumes.
     Generation(Vec<Offer>),
-    /// Uses the repository in whichever directory the other node serves. Version 0.3.0 sends this.
-    Storage(Operation),
+    /// Never sent. A variant is encoded as its position.
+    Reserved,
     /// Uses the repository in this directory of the other node.
     StorageIn(String, Operation),
 }
@@ -167,4 +167,21 @@ fn configured(socket: TcpStream) -> io::Result<TcpStream> {
     sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_user_timeout(&socket, DEAD_TIMEOUT.as_millis() as u32)?;
     Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_keep_their_positions() {
+        let list = Operation::List(String::new());
+        for (request, position) in [
+            (Request::Leases(Vec::new()), 0),
+            (Request::Generation(Vec::new()), 1),
+            (Request::StorageIn(String::new(), list), 3),
+        ] {
+            assert_eq!(postcard::to_stdvec(&request).unwrap()[0], position);
+        }
+    }
 }

@@ -76,10 +76,7 @@ fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> Result<()> {
                 };
                 return receiver::receive(context.store()?, &mut link, &offers, is_expected);
             }
-            Request::Storage(operation) => {
-                let directory = context.configuration().served_directory.clone();
-                remote::serve(&mut link, operation, directory)?;
-            }
+            Request::Reserved => return Err(frame::invalid("unknown request").into()),
             Request::StorageIn(path, operation) => {
                 // After a change of the repository, a job may still use the former one.
                 let directory = context.configuration().served_directory.clone();

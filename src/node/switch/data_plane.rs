@@ -278,7 +278,6 @@ fn classify(error: &io::Error, device: &Device) -> ApplyError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Mode;
 
     #[test]
     fn kernel_errors_are_classified() {
@@ -287,7 +286,6 @@ mod tests {
                 vni: 99,
                 port: 4793,
                 mtu: 1450,
-                mode: Mode::Host,
             };
             assert_eq!(
                 classify(&errno.into(), &device).problem,

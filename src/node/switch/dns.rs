@@ -225,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn with_an_older_manager_the_switch_is_one_of_a_chain() {
-        let older =
+    fn without_a_list_of_clients_the_switch_is_one_of_a_chain() {
+        let extra =
             json!({"own_servers": ["10.99.1.53"], "with_way_out": ["10.99.1.7", "10.99.1.53"]});
         let table = [
             (7, "db", TYPE::A, "10.99.2.3"),
@@ -236,7 +236,7 @@ mod tests {
             (53, "db", TYPE::A, "10.99.2.3"),
             (53, "example.com", TYPE::A, "Refused"),
         ];
-        check(&names_with(OWN, &older), &table);
+        check(&names_with(OWN, &extra), &table);
     }
 
     #[test]

@@ -35,7 +35,7 @@ struct Table {
     suffix: String,
     by_name: BTreeMap<String, Vec<Ipv4Addr>>,
     by_address: BTreeMap<Ipv4Addr, String>,
-    /// The addresses that belong to the network, as far as they are known.
+    /// The addresses that belong to the network.
     blocks: Vec<Subnet>,
 }
 
@@ -58,7 +58,7 @@ impl Names {
         let others = zones.map(|zone| {
             let table = Table::new(
                 &zone.network,
-                Vec::from_iter(zone.subnet),
+                vec![zone.subnet],
                 &zone.members,
                 &zone.virtual_addresses,
             );
@@ -217,7 +217,7 @@ pub(crate) mod tests {
     pub(crate) fn names_with(own: &str, extra: &Value) -> Names {
         let mut configuration = json!({
             "format": 1, "revision": 1, "network": "Ov", "block": "10.99.1.0/24", "members": members(own),
-            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
+            "device": {"vni": 1, "port": 1, "mtu": 1450},
         });
         for (key, value) in extra.as_object().expect("an object") {
             configuration[key] = value.clone();
@@ -237,7 +237,7 @@ pub(crate) mod tests {
     fn service_resolves_to_its_virtual_ip_and_tasks_to_members() {
         let configuration = serde_json::json!({
             "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
-            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
+            "device": {"vni": 1, "port": 1, "mtu": 1450},
             "members": [{"address": "10.99.1.2", "names": ["web.1", "web"]}],
             "virtual_addresses": [
                 {"address": "10.99.0.2", "names": ["Web", "www"], "members": ["10.99.1.2", "10.99.2.2"]},

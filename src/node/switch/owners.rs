@@ -88,7 +88,7 @@ mod tests {
             .map(|(name, last)| json!({"address": format!("10.99.2.{last}"), "names": Vec::from_iter(name.split(' '))}));
         let configuration = json!({
             "format": 1, "revision": revision, "network": "ov", "block": format!("10.99.{node}.0/24"),
-            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"}, "members": Vec::from_iter(members),
+            "device": {"vni": 1, "port": 1, "mtu": 1450}, "members": Vec::from_iter(members),
             "virtual_addresses": [{"address": "10.99.0.2", "names": ["shop"], "members": ["10.99.2.2"]}],
         });
         serde_json::from_value(configuration).expect("a configuration")

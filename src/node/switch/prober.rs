@@ -18,7 +18,7 @@ use crate::{Configuration, Subnet, owners};
 const PORT: u16 = 7;
 const PROBE: &[u8; 8] = b"probe\0\0\x01";
 const REPLY: &[u8; 8] = b"reply\0\0\x01";
-/// Precedes a [table of owners](owners). Older switches ignore it.
+/// Precedes a [table of owners](owners).
 const OWNERS: &[u8; 8] = b"owners\0\x01";
 /// The size of the largest such packet that is sent. It has room for a block of 254 addresses.
 const MAX_OWNERS: usize = 1100;

@@ -191,7 +191,7 @@ mod tests {
         hold(&mut resolver);
         let listed = json!({"resolution": {
             "clients": [{"address": "127.0.0.1", "networks": ["back"], "upstream": "refuse"}],
-            "zones": [{"network": "back", "members": members("api=10.98.1.2")}],
+            "zones": [{"network": "back", "subnet": "10.98.0.0/16", "members": members("api=10.98.1.2")}],
         }});
         resolver.configure(names_with("", &listed), Duration::ZERO);
         assert_eq!(response(), (RCODE::NoError, 1));

@@ -59,7 +59,7 @@ mod tests {
     fn containers_may_have_addresses_of_other_blocks() {
         let configuration = serde_json::json!({
             "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
-            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
+            "device": {"vni": 1, "port": 1, "mtu": 1450},
             "peers": [{"name": "beta", "address": "192.0.2.2", "block": "10.99.2.0/24"}],
             "guests": ["10.99.2.9"], "departed": ["10.99.1.9"],
             "virtual_addresses": [{

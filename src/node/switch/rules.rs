@@ -206,7 +206,7 @@ fn keys(offset: i32, value: &[u8], mask: &[u8]) -> Vec<Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Device, Mode};
+    use crate::Device;
 
     const OWN: Mac = [2, 0x42, 10, 99, 1, 254];
     const OTHER: Mac = [2, 0x42, 10, 99, 1, 7];
@@ -231,7 +231,6 @@ mod tests {
                 vni: 99,
                 port: 4793,
                 mtu: 1450,
-                mode: Mode::Host,
             },
             peers: vec![peer(2, false), peer(3, true)],
             former: vec!["10.99.4.0/24".parse().expect("a block")],

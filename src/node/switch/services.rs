@@ -174,7 +174,7 @@ mod tests {
     fn backends(members: &[&str], fallbacks: &[&str]) -> Vec<String> {
         let configuration = serde_json::json!({
             "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
-            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
+            "device": {"vni": 1, "port": 1, "mtu": 1450},
             "virtual_addresses": [{"address": "10.99.0.2", "names": ["web"], "members": members, "fallbacks": fallbacks}],
         });
         let configuration = serde_json::from_value(configuration).expect("a configuration");

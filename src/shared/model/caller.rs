@@ -7,16 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClientCertificate, ClientName, ClientRole, Serial, TeamName};
 
-/// A field of the stored format that is always 0. Earlier releases require it in the records that they read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(from = "u32", into = "u32")]
+/// A field that is written as 0 and never read. Managers of version 0.4.0 require it in commands and records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(into = "u32")]
 pub struct Realm;
-
-impl From<u32> for Realm {
-    fn from(_: u32) -> Self {
-        Self
-    }
-}
 
 impl From<Realm> for u32 {
     fn from(_: Realm) -> Self {
@@ -29,7 +23,8 @@ impl From<Realm> for u32 {
 pub struct Caller {
     /// The name of a user or in a client certificate, `local` for another account of this host, or a manager.
     pub identity: String,
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// What the caller may do.
     #[serde(default, skip_serializing_if = "ClientRole::is_admin")]

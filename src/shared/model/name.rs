@@ -31,7 +31,8 @@ impl fmt::Display for NameKind {
 /// The key of a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Name {
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// The kind of the named object.
     pub kind: NameKind,

@@ -13,7 +13,8 @@ use crate::{NetworkId, NodeId, Realm, TeamName};
 pub struct Network {
     /// The cluster-wide ID, used in all responses and events.
     pub id: NetworkId,
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// The name.
     pub name: String,

@@ -19,7 +19,8 @@ use crate::{
 pub struct Placement {
     /// The ID of the create request. It identifies the container both before and after the engine assigns an ID.
     pub request: RequestId,
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// The container's name.
     pub name: String,

@@ -10,7 +10,8 @@ use crate::Realm;
 /// An image name, and the image that it resolves to on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tag {
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// The name as clients see it, as in `busybox:latest`.
     pub name: String,

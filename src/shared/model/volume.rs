@@ -20,7 +20,8 @@ const NETWORK_FILE_SYSTEMS: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "9p", "c
 /// A volume of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// The spec from which engines create it.
     pub spec: VolumeSpec,

@@ -14,7 +14,8 @@ use crate::{NodeId, Realm, RequestId};
 pub struct VolumeMove {
     /// The ID of the move.
     pub id: RequestId,
-    /// Unused, but part of the stored format.
+    /// Unused.
+    #[serde(skip_deserializing)]
     pub realm: Realm,
     /// The volumes' names.
     pub volumes: BTreeSet<String>,

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, VirtualAddress};
+use crate::{Member, Subnet, VirtualAddress};
 
 /// The DNS part of a configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct Resolution {
 }
 
 /// The names of one overlay network.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zone {
     /// The network's name.
     pub network: String,
@@ -31,9 +31,8 @@ pub struct Zone {
     /// Its services with a virtual IP.
     #[serde(default)]
     pub virtual_addresses: Vec<VirtualAddress>,
-    /// Its addresses. An older manager does not send them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub subnet: Option<crate::Subnet>,
+    /// Its addresses.
+    pub subnet: Subnet,
 }
 
 /// A container that sends queries to the switch.

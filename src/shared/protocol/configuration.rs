@@ -1,8 +1,8 @@
 //! The messages between a manager and a switch: one JSON value per line, on the container's standard input and output.
 //! A manager sends an empty line first, because its predecessor may have disconnected mid-line.
 //!
-//! Managers and switches may run different versions. Unknown fields are ignored, and new fields need a default.
-//! Increment [`FORMAT`] only if older switches must reject a configuration.
+//! Managers and switches may run different versions. Unknown fields are ignored, and fields that the previous release
+//! lacks need a default. Increment [`FORMAT`] only if its switches must reject a configuration.
 //!
 //! **Invariant**: a [`Configuration`] is self-contained and replaces the previous one.
 
@@ -17,7 +17,7 @@ use crate::{Resolution, Subnet};
 
 /// The format of a plain network's [`Configuration`].
 pub const FORMAT: u32 = 1;
-/// The format of an encrypted network's, and the newest. An older switch would send its traffic in clear text.
+/// The format of an encrypted network's, and the newest.
 pub const ENCRYPTED_FORMAT: u32 = 2;
 /// The environment variable that holds the initial configuration.
 pub const VARIABLE: &str = "FLOTILLA_SWITCH";
@@ -54,8 +54,7 @@ pub struct Configuration {
     /// The network's running containers, on all nodes.
     #[serde(default)]
     pub members: Vec<Member>,
-    /// Addresses of containers with custom name servers. Used only for containers missing from [`Self::resolution`],
-    /// and by switches that predate that field.
+    /// Addresses of containers with custom name servers. Used only for containers missing from [`Self::resolution`].
     #[serde(default)]
     pub own_servers: Vec<Ipv4Addr>,
     /// For an internal network, the addresses of containers with external access through another network. Only they
@@ -69,7 +68,7 @@ pub struct Configuration {
     /// The services with a virtual IP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub virtual_addresses: Vec<VirtualAddress>,
-    /// How to resolve names for each container of this node. An older manager does not send it.
+    /// How to resolve names for each container of this node. `None` for a switch that no manager updates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolution: Option<Resolution>,
     /// Set for an encrypted network, which uses the node's tunnel instead of VXLAN.
@@ -119,6 +118,8 @@ pub enum Unsupported {
 
 /// The settings of the VXLAN device, identical on all nodes of a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+// Switches of version 0.4.0 require `"mode": "host"`. This writes it, and never reads it.
+#[serde(tag = "mode", rename = "host")]
 pub struct Device {
     /// The VXLAN network identifier, below 2²⁴.
     pub vni: u32,
@@ -126,16 +127,6 @@ pub struct Device {
     pub port: u16,
     /// The containers' MTU in bytes: 50 less than the path MTU between the hosts.
     pub mtu: u32,
-    /// The location of the UDP socket. Older switches require this field.
-    pub mode: Mode,
-}
-
-/// The location of a switch's UDP socket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Mode {
-    /// In the host's network namespace.
-    Host,
 }
 
 /// Another node of the network.
@@ -289,7 +280,7 @@ mod tests {
     use super::*;
 
     const MINIMAL: &str = r#"{"configure":{"format":1,"revision":7,"network":"ov","block":"10.99.1.0/24",
-        "device":{"vni":99,"port":4793,"mtu":1450,"mode":"host"},"members":[{"address":"10.99.1.2","names":["web"]}],
+        "device":{"vni":99,"port":4793,"mtu":1450},"members":[{"address":"10.99.1.2","names":["web"]}],
         "later":true}}"#;
 
     fn minimal() -> Configuration {
@@ -346,5 +337,8 @@ mod tests {
         );
         let request = serde_json::to_string(&SwitchRequest::Report).expect("JSON");
         assert_eq!(request, r#""report""#);
+        let device = r#"{"mode":"host","vni":99,"port":4793,"mtu":1450}"#;
+        let read: Device = serde_json::from_str(device).expect("a device");
+        assert_eq!(serde_json::to_string(&read).expect("JSON"), device);
     }
 }

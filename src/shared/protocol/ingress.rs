@@ -42,7 +42,7 @@ pub struct Configuration {
     /// The tasks that may be serving, but whose ports the leader does not know.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unobserved: BTreeSet<ShortId>,
-    /// The version of the part that all nodes share. An older manager does not send it.
+    /// The version of the part that all nodes share. `None` for an ingress that is closing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routes: Option<RoutesVersion>,
 }

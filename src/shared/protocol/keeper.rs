@@ -21,10 +21,6 @@ pub const INBOX: &str = "inbox";
 /// The longest interval at which copies are compared with what they should contain.
 pub const CHECK_INTERVAL: Duration = Duration::from_hours(24);
 
-const fn check_interval() -> Duration {
-    CHECK_INTERVAL
-}
-
 /// Returns the name of the volume in which a cluster's keeper stores its data.
 pub fn own_volume(cluster: &str) -> String {
     format!("{VOLUME_PREFIX}{cluster:.8}")
@@ -60,18 +56,15 @@ pub struct Configuration {
     /// The jobs, by ID. One that disappears is cancelled.
     pub jobs: BTreeMap<String, Job>,
     /// Repeats [`Status::unconfirmed_boot`], which shows that this configuration is not from before that boot.
-    #[serde(default)]
     pub boot: Option<String>,
     /// The volumes about which the keeper may know more than a leader that was restored from a backup. It keeps its
     /// previous configuration for them, and reports [`Status::installed`].
-    #[serde(default)]
     pub unconfirmed: BTreeSet<String>,
     /// The volumes whose directories it records at once, and reports in [`Status::inspected`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub inspected: BTreeSet<String>,
-    /// It leaves its writers fenced for its successor. Set once no manager can start one of version 0.3.0, which would
-    /// never thaw them.
-    #[serde(default)]
+    /// Only keepers of version 0.4.0 read this. Without it, they would not fence their writers for their successors.
+    #[serde(skip_deserializing)]
     pub fences_handover: bool,
     /// The keeper has it from its disk, so the leader may have cancelled its jobs long ago.
     #[serde(skip)]
@@ -128,7 +121,6 @@ pub struct Primary {
     /// Identifies the directory that earlier copies were made from. Another one is not copied.
     pub identity: Option<String>,
     /// The volume has come from another node, and its identity is not known yet.
-    #[serde(default)]
     pub has_just_arrived: bool,
     /// Volumes with the same group share a pause, and arrive together.
     pub group: String,
@@ -137,7 +129,6 @@ pub struct Primary {
     /// How the copy is made consistent.
     pub consistency: Consistency,
     /// The period in which every file is read again, even if it seems unchanged.
-    #[serde(default = "check_interval")]
     pub check_interval: Duration,
 }
 
@@ -163,7 +154,6 @@ pub struct Standby {
     /// Identifies an attempt to promote the copy. While there is one, the other node gets no lease.
     pub seal: Option<u64>,
     /// The interval at which the copy is read back.
-    #[serde(default = "check_interval")]
     pub check_interval: Duration,
 }
 
@@ -194,7 +184,7 @@ pub enum Location {
     },
 }
 
-/// A place in an S3 bucket.
+/// A place in an S3 bucket. Managers store it, so new fields need a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
     /// The server's URL, without a path.
@@ -270,8 +260,6 @@ pub struct Retention {
 pub enum Job {
     /// Opens a repository with a password. Results in [`Outcome::Opened`].
     Open(Location, Secret, Creation),
-    /// The same from a leader of version 0.3.0. Results in [`Outcome::Key`].
-    Connect(Location, Secret),
     /// Only opens a repository. A keeper does that before a backup.
     Probe(Repository),
     /// Backs up volumes, which share a pause. Results in [`Outcome::Snapshots`].
@@ -308,7 +296,7 @@ impl Job {
     /// Returns the location of the repository that it uses.
     pub const fn location(&self) -> Option<&Location> {
         match self {
-            Self::Open(location, ..) | Self::Connect(location, _) => Some(location),
+            Self::Open(location, ..) => Some(location),
             Self::Backup(repository, _)
             | Self::SaveState(repository, ..)
             | Self::List(repository, _)
@@ -333,22 +321,16 @@ pub struct Source {
     /// How the copy is made consistent.
     pub consistency: Consistency,
     /// See [`Primary::check_interval`].
-    #[serde(default = "check_interval")]
     pub check_interval: Duration,
     /// Back it up even if its directory was replaced.
-    #[serde(default)]
     pub accepts_new_directory: bool,
     /// The volume has left its node since its last snapshot. If it is back, its new directory is no replacement.
-    #[serde(default)]
     pub has_moved: bool,
     /// The identity of its directory, as far as the leader knows.
-    #[serde(default)]
     pub identity: Option<String>,
     /// How often the leader has seen another directory take the place of the known one, on any node.
-    #[serde(default)]
     pub directory_changes: u64,
     /// The volume was lost since its last snapshot. Any other directory is a replacement, on whichever node.
-    #[serde(default)]
     pub was_lost: bool,
     /// The snapshots to keep. `None` keeps all.
     pub retention: Option<Retention>,
@@ -394,10 +376,8 @@ pub struct Status {
     /// A copy has paused or stopped containers, or is about to.
     pub holds_writers: bool,
     /// The host's boot, if containers that a copy had stopped before it wait for a current configuration.
-    #[serde(default)]
     pub unconfirmed_boot: Option<String>,
     /// It keeps the data of a failed restore for another attempt.
-    #[serde(default)]
     pub has_interrupted_restores: bool,
     /// The volumes that it copies, or whose writers it has stopped.
     pub primaries: BTreeMap<String, PrimaryStatus>,
@@ -405,7 +385,6 @@ pub struct Status {
     pub copies: BTreeMap<String, CopyStatus>,
     /// For each of [`Configuration::unconfirmed`], the pairing of the last copy that was installed here. A volume is
     /// missing if that is unknown.
-    #[serde(default)]
     pub installed: BTreeMap<String, Option<u64>>,
     /// The [identities](Primary::identity) of those among them that the node has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -473,10 +452,8 @@ pub struct CopyStatus {
     /// The volume's node has stopped its writers, and cannot resume them while that seal lasts.
     pub is_fenced: bool,
     /// It has been read back, and was intact.
-    #[serde(default)]
     pub is_verified: bool,
     /// Why it cannot be trusted until it is repaired.
-    #[serde(default)]
     pub damage: Option<String>,
 }
 
@@ -486,8 +463,6 @@ pub struct CopyStatus {
 pub enum Outcome {
     /// There is nothing to report.
     Done,
-    /// See [`Repository::key`].
-    Key(Secret),
     /// A repository was opened.
     Opened {
         /// Its exact location and its key.
@@ -503,7 +478,7 @@ pub enum Outcome {
     Restored(Snapshot, BTreeMap<String, String>),
 }
 
-/// A snapshot in a repository.
+/// A snapshot in a repository. Keepers store it, so new fields need a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// restic's ID.

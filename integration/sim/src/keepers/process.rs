@@ -90,7 +90,6 @@ impl Process {
                 .map(|(id, it)| (id.into(), it.began + it.budget))
                 .collect(),
             leases: self.leases.expiries(&self.configuration, now),
-            is_leaving: false,
         };
         self.watchdog.on_heartbeat(heartbeat, now);
         let fenced = BTreeSet::from_iter((!node.fenced.is_empty()).then(|| VOLUME.to_owned()));

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use flotilla_model::SubnetLayout;
 use flotilla_planner::overlay::{Switch, bridge};
 use flotilla_protocol::configuration::{FORMAT, Path};
-use flotilla_protocol::{Configuration, Device, Member, Mode, Peer, Report, SwitchRequest};
+use flotilla_protocol::{Configuration, Device, Member, Peer, Report, SwitchRequest};
 use integration::lab::{EngineVersion, Host, Lab};
 use integration::wire::Wire;
 use integration::{http, wait};
@@ -72,7 +72,6 @@ impl<'lab> Joined<'lab> {
                 vni: kind.vni,
                 port: kind.port,
                 mtu: 1450,
-                mode: Mode::Host,
             },
             peers: peers.iter().filter(|peer| *peer != own).cloned().collect(),
             former: vec![],

@@ -43,7 +43,7 @@ const SOCKET_DIR: &str = "/.flotilla";
 pub const SOCKET: &str = "docker.sock";
 /// The name of the socket on which only swarm calls do.
 pub const NODE_SOCKET: &str = "node.sock";
-/// A file that shows that the manager serves [`NODE_SOCKET`]. Older versions do not.
+/// A file that shows that a manager has opened [`NODE_SOCKET`] in the directory. It stays while the manager is stopped.
 pub const NODE_MARK: &str = "serves-node";
 /// The path of the engine's own socket in a container. [`NODE_SOCKET`] links to it while the manager is stopped.
 pub const ENGINE_SOCKET: &str = "/.flotilla-engine.sock";

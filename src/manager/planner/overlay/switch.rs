@@ -152,7 +152,6 @@ mod tests {
                 vni: 99,
                 port: 4793,
                 mtu: 1450,
-                mode: flotilla_protocol::Mode::Host,
             },
             peers: vec![],
             former: vec![],

@@ -44,12 +44,12 @@ impl View<'_> {
         clients.collect()
     }
 
-    /// Returns the DNS zone of a network.
+    /// Returns the DNS zone of an overlay network.
     pub fn zone(&self, id: NetworkId) -> Option<Zone> {
         let network = self.cluster.network(id)?;
         Some(Zone {
             network: network.name.clone(),
-            subnet: network.overlay.as_ref().map(|overlay| overlay.subnet),
+            subnet: network.overlay.as_ref()?.subnet,
             members: members(&overlay::located(self, id)),
             virtual_addresses: self.virtual_addresses(id),
         })

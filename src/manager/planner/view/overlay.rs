@@ -11,7 +11,7 @@ use flotilla_model::inventory::{ClusterNetwork, Container, Node};
 use flotilla_model::{Network, NetworkId, NodeId, Overlay, SubnetLayout};
 use flotilla_protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
 use flotilla_protocol::tunnel::{self, Encryption};
-use flotilla_protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
+use flotilla_protocol::{Configuration, Device, Member, Peer, Subnet};
 use flotilla_state::is_full_for;
 
 use super::View;
@@ -405,7 +405,6 @@ pub fn configuration_without_members(
                 PORT
             },
             mtu: overlay.mtu,
-            mode: Mode::Host,
         },
         peers: others.filter_map(peer).collect(),
         former: former.filter_map(|number| division.node(*number)).collect(),

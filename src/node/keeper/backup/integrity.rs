@@ -19,7 +19,7 @@ const EXPLANATION: &[u8] =
 /// No pack is shorter: that is the length of its header, and the header's encryption.
 const MIN_PACK_BYTES: u32 = 36;
 
-/// Fails unless a repository can be opened and inspected. The keeper of version 0.3.0 refuses to serve the marker.
+/// Fails unless a repository can be opened and inspected.
 pub(super) fn probe(access: &Access<'_>) -> Result<()> {
     access.step(|_| is_marked(access).map(drop))
 }

@@ -522,9 +522,8 @@ fn a_lost_index_is_noticed_with_or_without_its_packs() {
     }
 }
 
-/// The keeper of version 0.3.0 serves only restic's own files.
 #[test]
-fn an_earlier_keeper_that_serves_the_repository_only_delays_backups() {
+fn an_unreadable_marker_only_delays_backups() {
     for is_pack_lost in [false, true] {
         let mut setup = Setup::new();
         setup.back_up(usize::MAX).unwrap();

@@ -83,7 +83,7 @@ fn limit_cpus() -> io::Result<()> {
 
 fn storage(order: &Order, location: &Location) -> Result<Arc<dyn Storage>> {
     let timeout = match order.job {
-        Job::Connect(..) | Job::Open(..) | Job::List(..) | Job::ListVolumes(_) => retry::BRIEF,
+        Job::Open(..) | Job::List(..) | Job::ListVolumes(_) => retry::BRIEF,
         _ => retry::LONG,
     };
     Ok(match (location, &order.remote) {
@@ -125,8 +125,6 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
     };
     let done = |()| Outcome::Done;
     match (&order.job, &order.target) {
-        (Job::Connect(_, password), _) => repository::connect(Arc::clone(&storage), password, true)
-            .map(|(key, _)| Outcome::Key(key)),
         (Job::Backup(repository, sources), _) => {
             let access = &access(repository);
             let save = || archive::save_volumes(access, sources, order.staged.values());

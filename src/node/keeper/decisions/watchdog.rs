@@ -28,8 +28,6 @@ pub struct Heartbeat {
     pub pauses: BTreeMap<PathBuf, Duration>,
     /// When the lease of each volume expires, unless it has.
     pub leases: BTreeMap<String, Duration>,
-    /// The keeper exits, and its successor may be too old to end a fence.
-    pub is_leaving: bool,
 }
 
 /// The watchdog of one keeper.
@@ -81,10 +79,8 @@ impl Watchdog {
             MAX_SILENT_POLLS
         };
         match self.silent_polls >= limit {
-            // Even if it was leaving, because its successor cannot start until it has.
             true => Actions {
                 kill: true,
-                fence: self.last.leases.keys().cloned().collect(),
                 ..self.on_exit()
             },
             false => self.thaw_overdue(now),
@@ -93,9 +89,8 @@ impl Watchdog {
 
     /// Handles the end of the keeper.
     pub fn on_exit(&mut self) -> Actions {
-        let leases = self.last.leases.keys().filter(|_| !self.last.is_leaving);
         Actions {
-            fence: leases.cloned().collect(),
+            fence: self.last.leases.keys().cloned().collect(),
             ..self.thaw_overdue(Duration::MAX)
         }
     }
@@ -149,30 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_fences_the_writers_but_a_planned_exit_does_not() {
-        let fenced = [false, true].map(|is_leaving| {
-            let mut watchdog = Watchdog::default();
-            let heartbeat = Heartbeat {
-                leases: [("data".to_owned(), at(8))].into(),
-                is_leaving,
-                ..Heartbeat::default()
-            };
-            watchdog.on_heartbeat(heartbeat, at(0));
-            watchdog.on_exit().fence
-        });
-        assert_eq!(fenced, [vec!["data".to_owned()], vec![]]);
-    }
-
-    #[test]
-    fn a_keeper_that_hangs_while_it_leaves_is_fenced() {
+    fn an_exit_or_a_hang_fences_the_writers() {
         let mut watchdog = Watchdog::default();
-        let leases = [("data".to_owned(), at(0))].into();
         let heartbeat = Heartbeat {
-            leases,
-            is_leaving: true,
+            leases: [("data".to_owned(), at(0))].into(),
             ..Heartbeat::default()
         };
         watchdog.on_heartbeat(heartbeat, at(0));
+        assert_eq!(watchdog.clone().on_exit().fence, ["data"]);
         watchdog.on_silence(at(1));
         assert_eq!(watchdog.on_silence(at(2)).fence, ["data"]);
     }

@@ -193,13 +193,6 @@ impl Freezer {
         }
     }
 
-    /// Tells the watchdog that the keeper's exit is planned, and needs no fence.
-    pub(crate) fn announce_exit(&self) {
-        if let Some(heartbeats) = &self.heartbeats {
-            heartbeats.send_leaving();
-        }
-    }
-
     /// Tells the watchdog whom to freeze for a volume, with the next heartbeat.
     pub(crate) fn announce_writers(&self, volume: &str, writers: &[Writer]) {
         if let Some(heartbeats) = &self.heartbeats {

@@ -87,10 +87,6 @@ impl Heartbeats {
         self.send(|it| it.leases.extend(leases));
     }
 
-    pub(super) fn send_leaving(&self) {
-        self.send(|it| it.is_leaving = true);
-    }
-
     pub(super) fn set_writers(&self, volume: &str, writers: &[Writer]) {
         let mut state = self.state.lock();
         state.writers.insert(volume.to_owned(), writers.to_vec());

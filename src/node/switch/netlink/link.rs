@@ -175,7 +175,6 @@ fn set_up(mut link: LinkMessage) -> LinkMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Mode;
     use crate::netlink::message::tests::with_foreign_attributes;
 
     const IFINFOMSG_LEN: usize = 16;
@@ -192,7 +191,6 @@ mod tests {
             vni: 99,
             port: 4793,
             mtu: 1450,
-            mode: Mode::Host,
         };
         let link = Payload::encode(&vxlan("vx", &device, 3, MAC));
         let value = |kind| attribute(link.bytes(), IFINFOMSG_LEN, kind);
