@@ -1,7 +1,7 @@
 //! The few requests that the keeper sends to its node's engine.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead, BufReader, Write as _};
 use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a stop.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
+const MAX_HEADER_BYTES: u64 = 64 << 10;
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The node's engine.
@@ -222,21 +223,31 @@ impl Engine {
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(request.as_bytes())?;
         let mut response = BufReader::new(stream);
-        let mut head = String::new();
-        while response.read_line(&mut head)? > "\r\n".len() {}
-        let status = head.split(' ').nth(1).and_then(|it| it.parse().ok());
-        if let Some(status @ 200..400) = status {
+        let status = read_status(&mut response)?;
+        if (200..400).contains(&status) {
             return Ok((status, response));
         }
         let error: Value = serde_json::from_reader(response).unwrap_or_default();
         Err(Error::Refused {
-            status: status.unwrap_or_default(),
+            status,
             message: error["message"]
                 .as_str()
                 .unwrap_or("invalid response")
                 .to_owned(),
         })
     }
+}
+
+/// Reads a response up to its body, and returns the status.
+fn read_status(response: impl BufRead) -> io::Result<u16> {
+    let mut response = response.take(MAX_HEADER_BYTES);
+    let mut bytes = Vec::new();
+    while response.read_until(b'\n', &mut bytes)? > "\r\n".len() {}
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut parsed = httparse::Response::new(&mut headers);
+    let progress = parsed.parse(&bytes).map_err(io::Error::other)?;
+    let status = parsed.code.filter(|_| progress.is_complete());
+    status.ok_or_else(|| io::Error::other("incomplete response"))
 }
 
 /// Encodes the filters of a query.
@@ -267,4 +278,25 @@ fn unless_gone(result: Result<bool, Error>) -> Result<bool, Error> {
 
 fn elements(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_needs_complete_headers() {
+        for (response, expected) in [
+            ("HTTP/1.0 200 OK\r\nA: b\r\n\r\n{}", Some((200, "{}"))),
+            ("HTTP/1.1 404 \r\n\r\n", Some((404, ""))),
+            ("HTTP/1.0 204 No Content\r\nA: b\r\n", None),
+            ("error 200 times\r\n\r\n", None),
+            ("", None),
+        ] {
+            let mut rest = response.as_bytes();
+            let status = read_status(&mut rest).ok();
+            let read = status.map(|it| (it, str::from_utf8(rest).unwrap()));
+            assert_eq!(read, expected, "{response:?}");
+        }
+    }
 }

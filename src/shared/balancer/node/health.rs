@@ -24,7 +24,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a configuration may take to reach this node after another.
 const MAX_LAG: Duration = Duration::from_secs(10);
 /// The header with a node's ID and the version of its routes.
-const HEADER: &str = "flotilla-routes: ";
+const HEADER: &str = "flotilla-routes";
 const MAX_RESPONSE_BYTES: u64 = 1024;
 
 /// What the health URL reports.
@@ -116,7 +116,7 @@ impl State {
         let header = self
             .routes
             .map_or_else(String::new, |RoutesVersion { planned, hash }| {
-                format!("{HEADER}{} {planned} {hash}\r\n", self.node)
+                format!("{HEADER}: {} {planned} {hash}\r\n", self.node)
             });
         format!("HTTP/1.1 {status}\r\n{header}content-length: 0\r\nconnection: close\r\n\r\n")
     }
@@ -136,10 +136,13 @@ async fn get(address: &str, port: u16) -> io::Result<String> {
 /// Reads the version in a response, if it is from this node and the node takes clients. Another cluster may have the
 /// address by now.
 fn routes_in(response: &str, node: &str) -> Option<RoutesVersion> {
-    let response = response.strip_prefix("HTTP/1.1 200")?;
-    let value = response
-        .lines()
-        .find_map(|line| line.strip_prefix(HEADER))?;
+    let mut headers = [httparse::EMPTY_HEADER; 8];
+    let mut parsed = httparse::Response::new(&mut headers);
+    if parsed.parse(response.as_bytes()).ok()?.is_partial() || parsed.code != Some(200) {
+        return None;
+    }
+    let header = parsed.headers.iter().find(|it| it.name == HEADER)?;
+    let value = str::from_utf8(header.value).ok()?;
     let (planned, hash) = value.strip_prefix(node)?.trim().split_once(' ')?;
     Some(RoutesVersion {
         planned: planned.parse().ok()?,

@@ -245,8 +245,13 @@ async fn ping(connection: &mut Connection) -> io::Result<()> {
             return Err(io::Error::other("the engine has not responded to a ping"));
         }
     }
-    let response = String::from_utf8_lossy(&response).to_ascii_lowercase();
-    match response.starts_with("http/1.1 ") && !response.contains("\nconnection: close") {
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut parsed = httparse::Response::new(&mut headers);
+    parsed.parse(&response).map_err(io::Error::other)?;
+    let closes = |it: &httparse::Header<'_>| {
+        it.name.eq_ignore_ascii_case("connection") && it.value.eq_ignore_ascii_case(b"close")
+    };
+    match parsed.version == Some(1) && !parsed.headers.iter().any(closes) {
         true => Ok(()),
         false => Err(io::Error::other("the engine closes its connections")),
     }
