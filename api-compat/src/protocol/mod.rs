@@ -1,6 +1,7 @@
 //! The HTTP layer shared by all endpoints: routes, versions, queries, errors and stream framing.
 
 pub mod error;
+pub mod error_text;
 pub mod filters;
 pub mod headers;
 pub mod lines;

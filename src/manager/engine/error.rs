@@ -2,6 +2,7 @@
 
 use std::io;
 
+use api_compat::protocol::error_text::ErrorText;
 use flotilla_model::NodeName;
 use http::StatusCode;
 
@@ -72,9 +73,9 @@ impl Error {
         matches!(self, Self::Refused { status, .. } if *status == expected)
     }
 
-    /// Returns true if the engine refused with a message that contains `text`. Some of its errors have no status of their own.
-    pub fn has_message(&self, text: &str) -> bool {
-        matches!(self, Self::Refused { message, .. } if message.contains(text))
+    /// Returns true if the engine refused with this cause in its message.
+    pub fn reports(&self, cause: ErrorText) -> bool {
+        matches!(self, Self::Refused { message, .. } if cause.is_in(message))
     }
 
     /// Returns true if the engine's machine refused the connection: the engine is gone, not slow.

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use api_compat::protocol::error_text::ErrorText;
 use http::{Method, StatusCode};
 
 use crate::call::{EngineCall, EngineReply};
@@ -46,11 +47,8 @@ fn requests_sizes(call: &EngineCall) -> bool {
 
 fn is_missing_layer(reply: &EngineReply) -> bool {
     // Engines return 404 for the writable layer, and 500 for other snapshot errors.
-    [StatusCode::NOT_FOUND, StatusCode::INTERNAL_SERVER_ERROR].contains(&reply.status) && {
-        let message = reply.message();
-        message.contains("snapshot")
-            && (message.contains("not found") || message.contains("does not exist"))
-    }
+    [StatusCode::NOT_FOUND, StatusCode::INTERNAL_SERVER_ERROR].contains(&reply.status)
+        && ErrorText::MissingSnapshot.is_in(&reply.message())
 }
 
 #[cfg(test)]

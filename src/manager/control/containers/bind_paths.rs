@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::protocol::error_text::ErrorText;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::NodeName;
@@ -22,8 +23,6 @@ use http::StatusCode;
 
 use crate::Error;
 
-/// An engine's message for a missing path.
-const MISSING: &str = "bind source path does not exist";
 /// Timeout for one path in a survey.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of nodes that are asked at a time.
@@ -64,7 +63,7 @@ async fn paths_on(host: &Host, paths: &BTreeSet<String>) -> Option<Vec<String>> 
         let response = response.filter(|it| it.status.is_client_error())?;
         // An engine without root, or a path below a file, gives other errors than a missing path.
         let is_unusable = response.status == StatusCode::BAD_REQUEST
-            && response.message().contains("invalid mount config");
+            && ErrorText::InvalidMount.is_in(&response.message());
         found.extend((!is_unusable).then(|| path.clone()));
     }
     Some(found)
@@ -81,7 +80,7 @@ pub(crate) async fn path_probe(
 /// Fails if the probe's response reports a missing path. Any other error recurs when the real container is created.
 pub(crate) fn check_path_probe(response: &EngineReply, node: &NodeName) -> Result<(), Error> {
     let message = response.message();
-    if response.status == StatusCode::BAD_REQUEST && message.contains(MISSING) {
+    if response.status == StatusCode::BAD_REQUEST && ErrorText::MissingBindSource.is_in(&message) {
         let node = node.clone();
         return Err(Error::NoSuchPath { message, node });
     }

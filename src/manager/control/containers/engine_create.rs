@@ -12,6 +12,7 @@ use api_compat::extensions::original_request::Requested;
 use api_compat::extensions::{dns_names, ingress, internal_objects, labels};
 use api_compat::json::view::View as Json;
 use api_compat::networks::overlay::{pin_mac_addresses, static_addresses};
+use api_compat::protocol::error_text::ErrorText;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Image;
@@ -316,8 +317,7 @@ pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<Failure> {
 /// Returns true if the engine has another container with the name, or is creating one.
 pub(crate) fn is_name_taken(outcome: &Result<EngineReply, Error>) -> bool {
     outcome.as_ref().is_ok_and(|reply| {
-        reply.status == StatusCode::CONFLICT
-            && reply.message().contains("is already in use by container")
+        reply.status == StatusCode::CONFLICT && ErrorText::NameInUse.is_in(&reply.message())
     })
 }
 

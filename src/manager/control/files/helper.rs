@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::protocol::error_text::ErrorText;
 use api_compat::swarm::task_archive;
 use flotilla_engine::Host;
 use flotilla_model::files::{Content, Entry, Hasher, Manifest, Storage, paths};
@@ -325,7 +326,9 @@ impl Helper {
         {
             Ok(body) => Ok(Some(body.map_err(Into::into).boxed_unsync())),
             // The second is the error for a directory that was erased.
-            Err(error) if error.is_not_found() || error.has_message("not a directory") => Ok(None),
+            Err(error) if error.is_not_found() || error.reports(ErrorText::NotADirectory) => {
+                Ok(None)
+            }
             Err(error) => Err(error.into()),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_compat::protocol::error_text::blocking_container;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::Found;
 use flotilla_planner::reconcile::is_late_create;
@@ -33,13 +34,6 @@ impl Images {
     }
 }
 
-/// Returns the short ID of the container that an engine names as the reason why it does not remove an image.
-fn blocking_container(message: &str) -> Option<&str> {
-    let (_, rest) = message.rsplit_once(" container ")?;
-    let id = rest.split_whitespace().next()?;
-    (id.len() >= 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
-}
-
 /// Returns true if the container is a late create that is about to be removed, or is not in the inventory and so may be one.
 fn may_be_orphan(view: &View<'_>, id: &str) -> bool {
     let Found::One(container) = view.inventory.find(id) else {
@@ -47,31 +41,4 @@ fn may_be_orphan(view: &View<'_>, id: &str) -> bool {
     };
     let tombstone = container.request.and_then(|it| view.cluster.tombstone(it));
     tombstone.is_some_and(|tombstone| is_late_create(&container, tombstone))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refused_image_removal_names_its_container() {
-        let id = Some("c0e16b163a85");
-        for (reason, expected) in [
-            (
-                "(must force) - container c0e16b163a85 is using its referenced image 513ed856b6b2",
-                id,
-            ),
-            (
-                "(must be forced) - image is being used by stopped container c0e16b163a85",
-                id,
-            ),
-            (
-                "(cannot be forced) - image has dependent child images",
-                None,
-            ),
-            ("(must force) - container is unknown", None),
-        ] {
-            assert_eq!(blocking_container(reason), expected, "{reason}");
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! Defers network disconnects while a node is down, and completes them when it returns.
 
+use api_compat::protocol::error_text::ErrorText;
 use flotilla_engine::Host;
 use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
@@ -72,7 +73,7 @@ async fn disconnect(
     let change = host.change(container).await;
     let request = host.disconnect_network(&own.engine_id, &container);
     if let Err(error) = host.within(TIMEOUT, request).await
-        && !error.has_message("is not connected to")
+        && !error.reports(ErrorText::NotConnected)
     {
         return Err(error);
     }

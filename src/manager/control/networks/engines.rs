@@ -9,6 +9,7 @@ use api_compat::containers::create::EngineNetwork;
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use api_compat::networks::create::{for_engine, subnets};
+use api_compat::protocol::error_text::ErrorText;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::inventory::{ClusterNetwork, Container};
 use flotilla_model::{ContainerId, Network, NetworkBinding, NetworkId, NodeId, NodeName};
@@ -335,20 +336,9 @@ pub(super) fn refused(network: &str, node: &NodeName, reply: &EngineReply) -> Er
             StatusCode::NOT_FOUND => StatusCode::BAD_REQUEST,
             status => status,
         },
-        lacks_addresses: lacks_addresses(&message),
+        lacks_addresses: ErrorText::NoFreeSubnet.is_in(&message),
         why: format!("node {node}: {message}"),
     }
-}
-
-/// Returns true if an engine's message says that it has no free network addresses. The last text is from Engine
-/// 20.10.
-fn lacks_addresses(message: &str) -> bool {
-    let words = [
-        "all predefined address pools have been fully subnetted",
-        "Pool overlaps with other one on this address space",
-        "could not find an available, non-overlapping",
-    ];
-    words.iter().any(|words| message.contains(words))
 }
 
 /// Returns the error for a node that was lost while it created a network. If the network's subnet may be the cause, the
@@ -410,27 +400,6 @@ mod tests {
 
     use super::*;
     use flotilla_model::Realm;
-
-    #[test]
-    fn another_node_may_have_the_addresses() {
-        for (message, expected) in [
-            (
-                "all predefined address pools have been fully subnetted",
-                true,
-            ),
-            (
-                "invalid pool request: Pool overlaps with other one on this address space",
-                true,
-            ),
-            (
-                "could not find an available, non-overlapping IPv4 address pool among the defaults to assign to the network",
-                true,
-            ),
-            ("bridge driver doesn't support multiple subnets", false),
-        ] {
-            assert_eq!(lacks_addresses(message), expected, "{message}");
-        }
-    }
 
     #[test]
     fn only_a_subnet_can_have_silenced_a_node() {

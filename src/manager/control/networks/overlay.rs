@@ -17,6 +17,7 @@ use api_compat::extensions::internal_objects::{
 };
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
+use api_compat::protocol::error_text::ErrorText;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind, Removal, StartOutcome};
 use flotilla_model::inventory::ClusterNetwork;
@@ -181,7 +182,7 @@ impl Networks {
             return Ok(());
         };
         // The status is 404 also if the switch is there and its network is not.
-        if !refusal.message.starts_with("No such container") {
+        if !ErrorText::NoSuchContainer.is_in(&refusal.message) {
             // Its network was recreated, or the engine has lost a part of it.
             remove_switch(host, network.id).await?;
         }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::json::view::View;
+use api_compat::protocol::error_text::ErrorText;
 use api_compat::swarm::{task_archive, task_files};
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Error, Host, Removal, StartOutcome};
@@ -194,7 +195,7 @@ fn send(helper: HelperContainer, archive: Bytes) -> (oneshot::Sender<()>, Sendin
 /// Returns true if the engine did not start a container because its files were gone: the upload was interrupted.
 fn lacks_files(outcome: &StartOutcome) -> bool {
     matches!(outcome, StartOutcome::Refused(error)
-        if error.status == StatusCode::NOT_FOUND && error.message.contains("cannot access path"))
+        if error.status == StatusCode::NOT_FOUND && ErrorText::MissingSubpath.is_in(&error.message))
 }
 
 /// Returns the error for an upload that has ended too early. The start is tried again.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::ErrorText;
 use bollard::models::{ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
 use bollard::query_parameters::{
     KillContainerOptions, RemoveContainerOptions, RenameContainerOptions, StopContainerOptions,
@@ -144,7 +145,7 @@ impl Host {
 
 /// Returns true if the engine is already removing the container.
 pub fn is_removal_in_progress(status: StatusCode, message: &str) -> bool {
-    status == StatusCode::CONFLICT && message.contains("is already in progress")
+    status == StatusCode::CONFLICT && ErrorText::RemovalInProgress.is_in(message)
 }
 
 #[cfg(test)]

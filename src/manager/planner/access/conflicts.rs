@@ -5,15 +5,13 @@
 use std::fmt::Display;
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::NAME_IN_USE;
 use flotilla_model::{ContainerId, TeamName};
 use flotilla_state::Cluster;
 
 use super::adoption::team_of_container;
 use super::ownership::team_of_id;
 use crate::view::View;
-
-/// Follows the name in an engine's error about a container name, and precedes the ID of the container that has it.
-const NAME_IN_USE: &str = "is already in use by container ";
 
 /// Returns `service web`, or `another owner's service` if the reader is in a team and the object is not.
 pub fn describe(

@@ -4,6 +4,7 @@
 use api_compat::extensions::internal_objects::{DISK_CHECK, SWITCH_NAME_PREFIX};
 use api_compat::extensions::labels;
 use api_compat::json::view::{Malformed, View as Json};
+use api_compat::protocol::error_text::ErrorText;
 use flotilla_model::admin_api::Disk;
 use flotilla_model::disk::DiskStatus;
 use flotilla_model::history::shortened;
@@ -106,7 +107,7 @@ pub fn pool_usage(info: &[u8]) -> Option<Disk> {
 /// unknown, so that an old value cannot keep work away.
 pub fn failed(before: Option<&DiskStatus>, why: &str) -> DiskStatus {
     let before = before.cloned().unwrap_or_default();
-    let is_full = why.to_ascii_lowercase().contains("no space left on device");
+    let is_full = ErrorText::DiskFull.is_in(why);
     let full = Disk {
         used_bytes: before.images.map_or(0, Disk::total_bytes),
         ..Disk::default()

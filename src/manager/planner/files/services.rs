@@ -11,6 +11,7 @@ use api_compat::containers::create::Body;
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::ErrorText;
 use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_files::is_within;
 use api_compat::swarm::task_state::TaskState;
@@ -181,7 +182,7 @@ pub fn without_mounts(body: Vec<u8>, served: &[FileMount]) -> Result<Vec<u8>, Ap
 
 /// Adds the remedies to an engine's error about a task's missing path. `docker stack deploy` hides the warnings of a create.
 pub fn with_hint(error: String) -> String {
-    if !error.contains("bind source path does not exist") {
+    if !ErrorText::MissingBindSource.is_in(&error) {
         return error;
     }
     format!(

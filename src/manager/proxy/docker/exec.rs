@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::with_client_reference;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NodeId;
@@ -13,7 +14,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::StatusCode;
 
 use crate::Proxy;
-use crate::docker::containers::with_client_reference;
 use crate::docker::validation;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};

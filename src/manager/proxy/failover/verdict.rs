@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: a change that was not applicable when the client sent it stays rejected.
 
+use api_compat::protocol::error_text::ErrorText;
 use api_compat::protocol::route::Operation;
 use http::StatusCode;
 
@@ -25,7 +26,7 @@ pub(crate) fn lost_status(operation: Operation, rejection: Rejection<'_>) -> Opt
     let no_content = StatusCode::NO_CONTENT;
     let is_missing = rejection.status == StatusCode::NOT_FOUND;
     // Engines have no distinct status for these errors.
-    let mentions = |fragment: &str| rejection.message.contains(fragment);
+    let mentions = |cause: ErrorText| cause.is_in(rejection.message);
     let (is_done, status) = match operation {
         O::ContainerRemove
         | O::NetworkRemove
@@ -42,16 +43,16 @@ pub(crate) fn lost_status(operation: Operation, rejection: Rejection<'_>) -> Opt
             no_content,
         ),
         O::ContainerRename => (
-            rejection.is_reflected || mentions("the same name as its current name"),
+            rejection.is_reflected || mentions(ErrorText::SameName),
             no_content,
         ),
-        O::ContainerPause => (mentions("is already paused"), no_content),
-        O::ContainerUnpause => (mentions("is not paused"), no_content),
+        O::ContainerPause => (mentions(ErrorText::AlreadyPaused), no_content),
+        O::ContainerUnpause => (mentions(ErrorText::NotPaused), no_content),
         O::NetworkConnect => (
-            mentions("already exists in network") || mentions("already attached to network"),
+            mentions(ErrorText::EndpointExists) || mentions(ErrorText::AlreadyAttached),
             ok,
         ),
-        O::NetworkDisconnect => (mentions("is not connected to"), ok),
+        O::NetworkDisconnect => (mentions(ErrorText::NotConnected), ok),
         O::ServiceUpdate | O::SwarmLeave => (rejection.is_reflected, ok),
         _ => return None,
     };

@@ -3,6 +3,7 @@
 //! **Invariant**: the number of a removed service gets a new owner only if every node has had time to drop its routes.
 
 use api_compat::containers::create::{Body, HostPort, PortChoice};
+use api_compat::protocol::error_text::{ErrorText, named_ports};
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
 use flotilla_model::{
     NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, Service, Task, TeamName,
@@ -130,8 +131,8 @@ pub(crate) fn is_conflict(view: &View<'_>, task: &Task, error: &str) -> bool {
         .into_iter()
         .flat_map(|it| it.ports.iter());
     let mut claims = claims.filter(|it| it.origin == PortOrigin::Task);
-    (error.contains("in use") || error.contains("already allocated"))
-        && claims.any(|it| error.contains(&format!(":{}", it.port.number)))
+    ErrorText::PortInUse.is_in(error)
+        && claims.any(|it| named_ports(error).any(|port| port == it.port.number))
 }
 
 /// Returns the numbers that a service may take: those that never had an owner, and then those of removed services.

@@ -12,6 +12,7 @@ use api_compat::containers::restart_policy;
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::ErrorText;
 use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
@@ -35,8 +36,6 @@ use crate::docker::volumes::on_lost_node;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
-/// The engine's error for starting a container that is being removed.
-const MARKED_FOR_REMOVAL: &str = "is marked for removal and cannot be started";
 /// The engine's error for a rename to the current name.
 const SAME_NAME: &str = "Renaming a container with the same name as its current name";
 /// How long to wait for a removal that an earlier leader began.
@@ -220,7 +219,7 @@ async fn start(
             let started = finish(proxy, exchange, on, starting, Some(last)).await;
             match started {
                 // An earlier leader started it. It has exited and is being removed because of `--rm`.
-                Err(error) if is_repeated && error.message.contains(MARKED_FOR_REMOVAL) => {
+                Err(error) if is_repeated && ErrorText::MarkedForRemoval.is_in(&error.message) => {
                     Ok(reply::status(StatusCode::NO_CONTENT))
                 }
                 Err(error) => {

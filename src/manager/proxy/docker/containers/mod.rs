@@ -3,7 +3,6 @@
 pub(crate) mod copied_files;
 mod create;
 pub(crate) mod deploys;
-mod engine_errors;
 mod inspect;
 mod last_known;
 mod lifecycle;
@@ -21,6 +20,7 @@ pub(crate) mod waiting;
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::with_client_reference;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::Container;
@@ -32,7 +32,6 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{forward, read_error, splice, with_query};
 
-pub(crate) use crate::docker::containers::engine_errors::with_client_reference;
 pub(crate) use create::read_create;
 
 /// Handles requests for containers.

@@ -3,6 +3,7 @@
 //! **Invariant**: the engine's message is only appended to.
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::{ErrorText, named_ports};
 use flotilla_model::PublishedPort;
 use flotilla_model::inventory::Container;
 use flotilla_planner::view::View;
@@ -17,10 +18,10 @@ pub(super) fn explain_port_error(
     mut error: ApiError,
 ) -> ApiError {
     let node = &container.host.name;
-    if lacks_address(&error.message) && !is_alone {
+    if ErrorText::MissingHostAddress.is_in(&error.message) && !is_alone {
         error.message = format!("{} (on node {node})", error.message);
     }
-    if !is_port_conflict(&error.message) {
+    if !ErrorText::PortInUse.is_in(&error.message) {
         return error;
     }
     let conflicts = view.host_port_conflicts(container);
@@ -37,26 +38,9 @@ pub(super) fn explain_port_error(
     error
 }
 
-/// Returns true if the engine could not listen on an address because its host does not have it.
-fn lacks_address(message: &str) -> bool {
-    message.contains("cannot assign requested address")
-}
-
-/// Returns true if the engine could not listen on a port, or its network had already allocated it.
-fn is_port_conflict(message: &str) -> bool {
-    ["address already in use", "port is already allocated"]
-        .iter()
-        .any(|fragment| message.contains(fragment))
-}
-
 /// Finds which of these ports an engine's message names.
 fn named_port(message: &str, ports: &[PublishedPort]) -> Option<PublishedPort> {
-    // A port follows its address and a colon. After any other colon there is no such number.
-    let numbers = message.split(':').skip(1).filter_map(|rest| {
-        let end = rest.find(|c: char| !c.is_ascii_digit());
-        rest.get(..end.unwrap_or(rest.len()))?.parse::<u16>().ok()
-    });
-    let numbers: Vec<_> = numbers.collect();
+    let numbers: Vec<_> = named_ports(message).collect();
     let mut ports = ports.iter();
     ports.find(|port| numbers.contains(&port.number)).copied()
 }
@@ -73,7 +57,8 @@ mod tests {
             number: *number,
         };
         let ports: Vec<_> = chosen.iter().map(port).collect();
-        let found = is_port_conflict(message)
+        let found = ErrorText::PortInUse
+            .is_in(message)
             .then(|| named_port(message, &ports))
             .flatten()
             .map(|port| port.number);
@@ -92,13 +77,5 @@ mod tests {
         let slashed = "failed to bind host port [::]:24000/tcp: address already in use";
         check(slashed, &[24_000], Some(24_000));
         check("no such image: busybox:24000", &[24_000], None);
-    }
-
-    #[test]
-    fn missing_address_is_distinguished_from_a_port_conflict() {
-        let lacking = "failed to bind host port for 10.64.0.12:18306:172.17.0.2:80/tcp: cannot assign requested address";
-        assert!(lacks_address(lacking) && !is_port_conflict(lacking));
-        let taken = "failed to bind host port 10.64.0.12:18306/tcp: address already in use";
-        assert!(!lacks_address(taken) && is_port_conflict(taken));
     }
 }

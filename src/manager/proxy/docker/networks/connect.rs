@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_compat::networks::members::{Change, Member, with_ids};
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::error_text::ErrorText;
 use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
@@ -237,7 +238,7 @@ async fn change(
         return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
     }
     // For the engine the network is a bridge. An overlay gives another error.
-    if managed.is_overlay() && response.message().contains("already exists in network") {
+    if managed.is_overlay() && ErrorText::EndpointExists.is_in(&response.message()) {
         let name = container.name();
         let network = &managed.name;
         return Err(ApiError::conflict(format!(
