@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
+use flotilla_model::parse::pluralize;
 use flotilla_peers::storage::recovery::{self, Contents};
 
 /// The arguments of `flotilla restore`.
@@ -49,15 +50,11 @@ impl Restore {
 
 /// Formats the object counts.
 pub(super) fn summarize(contents: &Contents) -> String {
-    let count = |number: usize, what: &str| match number {
-        1 => format!("1 {what}"),
-        _ => format!("{number} {what}s"),
-    };
     [
-        count(contents.nodes, "node"),
-        count(contents.containers, "container"),
-        count(contents.networks, "network"),
-        count(contents.volumes, "volume"),
+        pluralize(contents.nodes, "node"),
+        pluralize(contents.containers, "container"),
+        pluralize(contents.networks, "network"),
+        pluralize(contents.volumes, "volume"),
     ]
     .join(", ")
 }

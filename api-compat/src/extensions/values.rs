@@ -10,8 +10,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 const SECOND: u128 = 1_000_000_000;
-/// The spellings of each unit of time, and its length in nanoseconds.
-const UNITS: [(&[&str], u128); 8] = [
+/// The spellings of a unit of time, and its length in nanoseconds.
+type Unit = (&'static [&'static str], u128);
+const UNITS: [Unit; 8] = [
     (&["ns", "nsec", "nanosecond", "nanoseconds"], 1),
     (
         &[
@@ -33,6 +34,11 @@ const UNITS: [(&[&str], u128); 8] = [
     (&["h", "hr", "hrs", "hour", "hours"], 3600 * SECOND),
     (&["d", "day", "days"], 86_400 * SECOND),
     (&["w", "wk", "wks", "week", "weeks"], 604_800 * SECOND),
+];
+/// A month has 30.44 days, and a year 365.25.
+const CALENDAR_UNITS: [Unit; 2] = [
+    (&["M", "month", "months"], 2_630_016 * SECOND),
+    (&["y", "yr", "yrs", "year", "years"], 31_557_600 * SECOND),
 ];
 
 /// Removes surrounding whitespace, a byte order mark, and one pair of quotes.
@@ -98,8 +104,23 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
 ///
 /// Accepts every Go duration that is not negative.
 pub fn duration(text: &str) -> Option<Duration> {
-    let text = trim(text).to_lowercase();
-    let mut rest = text.strip_prefix('+').unwrap_or(&text);
+    duration_with(text, &[])
+}
+
+/// Like [`duration`], with months and years. A capital `M` is a month.
+pub fn long_duration(text: &str) -> Option<Duration> {
+    duration_with(text, &CALENDAR_UNITS)
+}
+
+fn duration_with(text: &str, more_units: &[Unit]) -> Option<Duration> {
+    let named = |name: &str| {
+        UNITS
+            .iter()
+            .chain(more_units)
+            .find(|it| it.0.contains(&name))
+    };
+    let text = trim(text);
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
     if let Some(nanos) = scaled(rest, SECOND) {
         return from_nanos(nanos);
     }
@@ -107,7 +128,7 @@ pub fn duration(text: &str) -> Option<Duration> {
     loop {
         let (number, after) = split_while(rest, |c| c.is_ascii_digit() || c == '.');
         let (unit, after) = split_while(after.trim_start(), char::is_alphabetic);
-        let (_, nanos) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
+        let (_, nanos) = named(unit).or_else(|| named(&unit.to_lowercase()))?;
         total = total.checked_add(scaled(number, *nanos)?)?;
         rest = after.trim_start_matches(|c: char| c.is_whitespace() || c == ',');
         if rest.is_empty() {

@@ -208,7 +208,7 @@ fn cpus(nanos: u64) -> String {
 }
 
 /// Formats a size as Docker does: four digits and a binary unit.
-pub fn bytes_size(bytes: u64) -> String {
+fn bytes_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let mut size = bytes as f64;
     let mut unit = 0;

@@ -5,13 +5,13 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use flotilla_model::parse::pluralize;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::Environment;
 use crate::address::Target;
 use crate::client::{self, Client};
 use crate::docker_contexts::find;
-use crate::status::count;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum Error {
     #[error("problems found in {0}")]
     Networks(String),
     /// The cluster has this many problems, which were printed.
-    #[error("the cluster has {}", count(*.0, "problem"))]
+    #[error("the cluster has {}", pluralize(*.0, "problem"))]
     Unhealthy(usize),
     /// Rebalancing is currently blocked.
     #[error("rebalancing is blocked: {0}")]

@@ -2,6 +2,7 @@
 
 use flotilla_model::Resources;
 use flotilla_model::admin_api::{Decision, Standing};
+use flotilla_model::parse::pluralize;
 
 /// Formats a scheduling decision.
 pub(super) fn text(decision: &Decision) -> String {
@@ -97,18 +98,10 @@ fn describe_candidate(standing: &Standing) -> String {
         "{node}: {}.{}% left after placing ({free} free before), {}",
         left_per_mille / 10,
         left_per_mille % 10,
-        pluralize(*containers as usize, "container")
+        pluralize(*containers, "container")
     );
     words.extend(standing.drawbacks().iter().map(|one| format!(", {one}")));
     words
-}
-
-fn pluralize(count: usize, what: &str) -> String {
-    let ending = match count {
-        1 => "",
-        _ => "s",
-    };
-    format!("{count} {what}{ending}")
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use flotilla_model::Availability;
 use flotilla_model::admin_api::{
     ALERTS, Alerts, ManagerRole, Node, Resources, State, VOLUMES, VolumeStatus,
 };
-use flotilla_model::parse::age;
+use flotilla_model::parse::{age, pluralize};
 use flotilla_model::resources::{Kind, Memory};
 use flotilla_runtime::clock;
 use jiff::Timestamp;
@@ -71,11 +71,11 @@ impl Report {
         let unknown = |_| "unknown".to_owned();
         let running: usize = ready(nodes).map(|it| it.running).sum();
         let work = |it: &Work| {
-            let services = count(it.services, "service");
+            let services = pluralize(it.services, "service");
             let failing = it.problems.len();
             format!(
                 "{} running, {services}, {failing} failing",
-                count(running, "container")
+                pluralize(running, "container")
             )
         };
         let alerts = |it: &Alerts| format!("{} active", it.alerts.len());
@@ -219,11 +219,6 @@ fn volumes(all: &[VolumeStatus], now: Timestamp) -> String {
         backed_up().count(),
         all.iter().filter(|it| has(it, "replica")).count()
     )
-}
-
-/// Formats a number with its noun.
-pub(crate) fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

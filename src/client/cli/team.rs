@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{self, TEAMS, TeamRequest};
-use flotilla_model::parse::{ParseError, read_cpus, read_size};
+use flotilla_model::parse::{read_cpus, read_size_or_zero};
 use flotilla_model::resources::Kind;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -55,7 +55,7 @@ struct Options {
     cpus: Option<u64>,
 
     /// Memory quota, such as 8g; 0 for none
-    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    #[arg(long, value_name = "SIZE", value_parser = read_size_or_zero)]
     memory: Option<u64>,
 
     /// CPU limit of a container that sets none, if the team has a CPU quota [default: 0.5]
@@ -63,7 +63,7 @@ struct Options {
     default_cpus: Option<u64>,
 
     /// Memory limit of a container that sets none [default: 512m]
-    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    #[arg(long, value_name = "SIZE", value_parser = read_size_or_zero)]
     default_memory: Option<u64>,
 
     /// Default and highest number of processes in a container [default: 4096]
@@ -149,13 +149,6 @@ impl Options {
             add_grants: self.allow,
             ..TeamRequest::default()
         }
-    }
-}
-
-fn quota_size(text: &str) -> Result<u64, ParseError> {
-    match text.trim() {
-        "0" => Ok(0),
-        size => read_size(size).map(|bytes| bytes as u64),
     }
 }
 

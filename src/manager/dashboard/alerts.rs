@@ -1,10 +1,10 @@
 //! The active alerts.
 
 use flotilla_model::admin_api::{Alert, Alerts};
+use flotilla_model::parse::pluralize;
 use jiff::Timestamp;
 
 use crate::overview::Headline;
-use crate::page::pluralize;
 use crate::{Cell, Page, Search, Table, Tone, link, lists};
 
 const COLUMNS: &[&str] = &["Alert", "Severity", "Object", "Began", "Message"];

@@ -6,6 +6,7 @@ use api_compat::extensions::labels;
 use askama::Template;
 use flotilla_model::admin_api::{Decision, Standing};
 use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::parse::pluralize;
 use flotilla_model::{Resources, TeamName};
 use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::view::View;
@@ -14,7 +15,6 @@ use crate::action::Buttons;
 use crate::files::Place;
 use crate::logs::Source;
 use crate::overview::Headline;
-use crate::page::pluralize;
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
 /// The columns of [`row`].

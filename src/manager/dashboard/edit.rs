@@ -4,11 +4,11 @@
 
 use api_compat::protocol::query::Query;
 use askama::Template;
-use flotilla_model::parse::{read_cpus, read_size};
+use flotilla_model::parse::{read_cpus, read_size_or_zero};
+use flotilla_model::resources::Memory;
 use flotilla_planner::acme::short_digest;
 use serde_json::{Value, json};
 
-use crate::new_workload::size;
 use crate::{FormError, Page, Role, Table, versions};
 
 /// The field with the digest of the spec that the form was filled from.
@@ -107,7 +107,7 @@ fn set(spec: &mut Value, field: &str, text: &str) -> Result<(), FormError> {
             let amount = match (text, *unit) {
                 ("" | "0", _) => Ok(0),
                 (_, "NanoCPUs") => read_cpus(text),
-                _ => read_size(text).map(|bytes| bytes as u64),
+                _ => read_size_or_zero(text),
             };
             let amount = amount.map_err(|source| FormError::Amount { label, source })?;
             (vec!["TaskTemplate", "Resources", kind, unit], json!(amount))
@@ -165,7 +165,7 @@ fn values(spec: &Value) -> Vec<(&'static str, String)> {
         let text = match task["Resources"][kind][unit].as_u64() {
             None | Some(0) => String::new(),
             Some(nanos) if unit == "NanoCPUs" => (nanos as f64 / 1e9).to_string(),
-            Some(bytes) => size(bytes),
+            Some(bytes) => Memory(bytes).exact(),
         };
         (field, text)
     }));

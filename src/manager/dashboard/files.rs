@@ -3,9 +3,9 @@
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use askama::Template;
+use flotilla_model::resources::Memory;
 
 pub use crate::archive::Content;
-use flotilla_model::resources::Kind;
 
 use crate::archive::Item;
 use crate::{Cell, Page, Table, Tone};
@@ -80,7 +80,10 @@ impl<'a> Place<'a> {
             None if item.kind.is_dir() => format!("{}/", item.name),
             None => item.name.clone(),
         };
-        let bytes = item.kind.is_file().then(|| size(item.size_bytes));
+        let bytes = item
+            .kind
+            .is_file()
+            .then(|| Memory(item.size_bytes).to_string());
         vec![
             Cell::text(name).to(self.address(item.target.as_ref().unwrap_or(&item.name))),
             Cell::text(bytes.unwrap_or_default()),
@@ -117,7 +120,7 @@ impl Text {
     }
 
     fn of_file(item: &Item, start: &[u8]) -> Self {
-        let all = size(item.size_bytes);
+        let all = Memory(item.size_bytes).to_string();
         let shown = start.len() as u64;
         if !item.kind.is_file() || start.contains(&0) {
             return Self::note(Cell::text(format!(
@@ -125,7 +128,10 @@ impl Text {
             )));
         }
         let note = match shown < item.size_bytes {
-            true => format!("The first {} of {all}: docker cp fetches all.", size(shown)),
+            true => format!(
+                "The first {} of {all}: docker cp fetches all.",
+                Memory(shown)
+            ),
             false => all,
         };
         Self {
@@ -133,10 +139,6 @@ impl Text {
             text: String::from_utf8_lossy(start).into_owned(),
         }
     }
-}
-
-fn size(bytes: u64) -> String {
-    Kind::Memory.amount(bytes)
 }
 
 /// Resolves `path` against `dir`.

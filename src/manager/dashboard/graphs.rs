@@ -5,12 +5,12 @@ use std::sync::Arc;
 use api_compat::protocol::query::Query;
 use askama::Template;
 use flotilla_model::Service;
+use flotilla_model::resources::Memory;
 use flotilla_planner::graphs::{Measure, Period, Sample, suggest_reservation};
 use flotilla_planner::history::{Entry, Kind};
 use jiff::Timestamp;
 
 use crate::chart::{Axis, Unit};
-use crate::new_workload::size;
 use crate::{Cell, Page, Table};
 
 /// The time axis moves in steps of this many seconds, so that open pages do not get a new graph at every refresh.
@@ -234,7 +234,7 @@ fn suggestion(service: &Service, points: &[(i64, Sample)]) -> Option<String> {
         && is_close(resources.reserved_memory_bytes, used.memory_bytes);
     (!is_right).then(|| {
         let cpus = used.cpu_nanos as f64 / 1e9;
-        let memory = size(used.memory_bytes);
+        let memory = Memory(used.memory_bytes).exact();
         format!(
             "docker service update --reserve-cpu {cpus} --reserve-memory {memory} {}",
             service.name

@@ -1,9 +1,9 @@
 //! The managers, and how many of them can be lost.
 
 use flotilla_model::admin_api::{Manager, ManagerRole};
+use flotilla_model::parse::pluralize;
 
 use crate::overview::Headline;
-use crate::page::pluralize;
 use crate::{Cell, Page, Search, Tone, lists};
 
 const COLUMNS: &[&str] = &["Manager", "Role", "State", "Entries behind", "Id"];

@@ -4,6 +4,7 @@
 
 use api_compat::protocol::query::Query;
 use flotilla_model::parse::{read_cpus, read_size};
+use flotilla_model::resources::Memory;
 use serde_json::{Value, json};
 
 use crate::FormError;
@@ -151,7 +152,8 @@ impl NewWorkload {
         options.extend(
             (self.cpu_nanos > 0).then(|| (cpus, (self.cpu_nanos as f64 / 1e9).to_string())),
         );
-        options.extend((self.memory_bytes > 0).then(|| (memory, size(self.memory_bytes))));
+        options
+            .extend((self.memory_bytes > 0).then(|| (memory, Memory(self.memory_bytes).exact())));
         options.extend(
             self.environment
                 .iter()
@@ -191,13 +193,6 @@ fn has_shell_syntax(command: &str) -> bool {
     command
         .split_once('=')
         .is_some_and(|(name, _)| is_name(name))
-}
-
-pub(super) fn size(bytes: u64) -> String {
-    match bytes.is_multiple_of(1 << 20) {
-        true => format!("{}m", bytes >> 20),
-        false => bytes.to_string(),
-    }
 }
 
 fn lines(text: &str) -> Vec<String> {
@@ -267,12 +262,12 @@ mod tests {
         check(
             form,
             false,
-            "docker run -d --restart unless-stopped --name web -p 8080:80 --cpus 0.5 --memory 1024m nginx sh -c 'a b'",
+            "docker run -d --restart unless-stopped --name web -p 8080:80 --cpus 0.5 --memory 1GiB nginx sh -c 'a b'",
         );
         check(
             form,
             true,
-            "docker service create --replicas 3 --name web -p 8080:80 --reserve-cpu 0.5 --reserve-memory 1024m nginx sh -c 'a b'",
+            "docker service create --replicas 3 --name web -p 8080:80 --reserve-cpu 0.5 --reserve-memory 1GiB nginx sh -c 'a b'",
         );
     }
 

@@ -3,7 +3,7 @@
 use api_compat::protocol::query::Query;
 use askama::Template;
 use flotilla_model::admin_api::Loss;
-use flotilla_model::parse::age;
+use flotilla_model::parse::{age, pluralize};
 use flotilla_model::resources::Kind;
 use flotilla_model::{Availability, Node, Resources};
 use flotilla_planner::view::View;
@@ -11,7 +11,6 @@ use jiff::Timestamp;
 
 use crate::action::Buttons;
 use crate::overview::{Card, Cards, Headline, is_maintained, state};
-use crate::page::pluralize;
 use crate::{Action, Cell, Page, Role, Search, Table, Tone, container, link, lists};
 
 /// The form for a new node, with the submitted fields and their error.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use askama::Template;
 use flotilla_model::admin_api::{Disk, Loss};
+use flotilla_model::parse::pluralize;
 use flotilla_model::resources::Kind;
 use flotilla_model::{NO_NODES, Node, NodeId, Resources};
 use flotilla_planner::view::View;
 
 use crate::container::{name_cell, tone};
-use crate::page::pluralize;
 use crate::waiting::Problem;
 use crate::{Cell, Page, Search, Tone, link};
 
@@ -143,7 +143,7 @@ fn risk(loss: &Loss) -> Cell {
 
 fn totals(view: &View<'_>) -> Cell {
     let nodes = || view.cluster.nodes().filter(|node| !node.is_down());
-    let running = nodes()
+    let running: usize = nodes()
         .map(|node| view.inventory.counts(&node.id).running)
         .sum();
     Cell::text(format!(

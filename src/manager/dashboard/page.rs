@@ -168,8 +168,3 @@ pub fn link(screen: &str, name: &str) -> String {
     query.set("name", name);
     format!("{screen}?{}", query.encode())
 }
-
-/// Formats a count: `1 node`, `2 nodes`.
-pub(super) fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}

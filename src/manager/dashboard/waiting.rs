@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use flotilla_model::parse::pluralize;
 use flotilla_model::{Node, Service, Task};
 use flotilla_planner::scheduler::{Incompatible, Obstacle};
 use flotilla_planner::view::{View, services, volumes};
 
-use crate::page::pluralize;
 use crate::service::{Progress, last_failure};
 use crate::{Cell, Page, Search, Table, Tone, link};
 

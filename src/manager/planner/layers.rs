@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::inventory::{Image, Images};
+use flotilla_model::parse::pluralize;
 
 /// The total size of the files that are kept in memory until the manifest arrives.
 const HELD_MAX_BYTES: u64 = 4 << 20;
@@ -50,8 +51,7 @@ pub fn uncompressed_path(layer: &str) -> String {
 pub fn describe_progress(sent: &[u64]) -> Option<String> {
     let nodes = match sent.len() {
         0 => return None,
-        1 => "1 node".to_owned(),
-        count => format!("{count} nodes"),
+        count => pluralize(count, "node"),
     };
     Some(match sent.iter().sum::<u64>() / 100_000_000 {
         0 => format!("copying the image to {nodes}"),

@@ -2,6 +2,7 @@
 
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::GenericShortfall;
+use flotilla_model::parse::pluralize;
 use flotilla_model::{
     Availability, ClusterId, ContainerId, Digest, FileId, ManagerId, NameKind, NetworkId, NodeId,
     NodeName, NodeStatus, Protocol, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
@@ -216,9 +217,9 @@ pub enum Refusal {
     },
     /// The node still has placements.
     #[error(
-        "node {node} has {placements} container{} of the cluster: remove {}, or force it (--force, force=1): its containers \
+        "node {node} has {} of the cluster: remove {}, or force it (--force, force=1): its containers \
          then stay on the engine, unmanaged, and their names are released",
-        if *placements == 1 { "" } else { "s" },
+        pluralize(*placements, "container"),
         if *placements == 1 { "it" } else { "them" }
     )]
     NodeInUse {
@@ -454,7 +455,7 @@ pub enum Refusal {
         network: String,
     },
     /// Containers still join the network.
-    #[error("network {network} has {users} container{}", if *users == 1 { "" } else { "s" })]
+    #[error("network {network} has {}", pluralize(*users, "container"))]
     NetworkInUse {
         /// The network's name.
         network: String,
@@ -536,8 +537,8 @@ pub enum Refusal {
     NoSwarm,
     /// The swarm has services.
     #[error(
-        "the swarm has {services} service{}, which would be removed: use --force to leave anyway",
-        if *services == 1 { "" } else { "s" }
+        "the swarm has {}, which would be removed: use --force to leave anyway",
+        pluralize(*services, "service")
     )]
     SwarmInUse {
         /// The number of services.

@@ -171,7 +171,9 @@ impl MonitoringSettings {
             "disk-check-interval" => self.disk_check_interval.map(time),
             "disk-limit" => self.disk_limit.map(percent),
             "image-gc" => self.image_gc.map(percent),
-            "log-max-size" => self.log_max_size.map(crate::policy_settings::memory),
+            "log-max-size" => self
+                .log_max_size
+                .map(|it| crate::resources::Memory(it).exact()),
             "sample-interval" => self.sample_interval.map(time),
             "alert-webhook" => self.alert_webhook.as_ref().map(|it| it.0.clone()),
             "alert-format" => {

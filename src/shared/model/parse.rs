@@ -1,5 +1,7 @@
-//! Parsers for keywords, durations, sizes and CPU counts as users type them. Errors show a valid form.
+//! Parsers for keywords, durations, sizes and CPU counts as users type them, and the texts of ages and counts.
+//! Errors show a valid form.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use api_compat::extensions::values as lenient;
@@ -70,14 +72,9 @@ pub fn decimal(text: &str, places: usize) -> Option<u64> {
     good.then(|| format!("{whole}{part:0<places$}").parse().ok())?
 }
 
-/// Parses `10` (seconds), `1500ms`, `1 min` or `1m 30s`.
+/// Parses `10` (seconds), `1500ms`, `1 min`, `1m 30s` or `6 months`.
 pub fn read_duration(text: &str) -> Result<Duration, ParseError> {
-    // humantime comes first: it knows months and years, and `6M` must keep meaning six months.
-    humantime::parse_duration(lenient::trim(text))
-        .ok()
-        .or_else(|| lenient::parse(text).map(Duration::from_secs))
-        .or_else(|| lenient::duration(text))
-        .ok_or_else(|| ParseError::Duration(text.to_owned()))
+    lenient::long_duration(text).ok_or_else(|| ParseError::Duration(text.to_owned()))
 }
 
 /// Parses a size in bytes: `16MiB`, `1.5g`, `4096`. Units are powers of 1024.
@@ -85,6 +82,13 @@ pub fn read_duration(text: &str) -> Result<Duration, ParseError> {
 /// Source: docker/go-units `RAMInBytes`, which the docker CLI uses for `--memory`. Stricter: an empty text is not a
 /// size.
 pub fn read_size(text: &str) -> Result<usize, ParseError> {
+    let bytes = usize::try_from(read_size_or_zero(text)?).ok();
+    let bytes = bytes.filter(|bytes| *bytes > 0);
+    bytes.ok_or_else(|| ParseError::Size(text.to_owned()))
+}
+
+/// Like [`read_size`], but accepts zero. A fraction of a byte is not zero.
+pub fn read_size_or_zero(text: &str) -> Result<u64, ParseError> {
     let invalid = || ParseError::Size(text.to_owned());
     let text = lenient::trim(text);
     let digits = text.trim_end_matches(|c: char| !(c.is_ascii_digit() || c == '.'));
@@ -98,8 +102,11 @@ pub fn read_size(text: &str) -> Result<usize, ParseError> {
         "p" | "pb" | "pib" => 50,
         _ => return Err(invalid()),
     };
-    let bytes = whole_part(digits, 1 << shift).and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.filter(|bytes| *bytes > 0).ok_or_else(invalid)
+    let bytes = whole_part(digits, 1 << shift).and_then(|bytes| u64::try_from(bytes).ok());
+    let is_zero = digits.trim_matches(['0', '.']).is_empty();
+    bytes
+        .filter(|bytes| *bytes > 0 || is_zero)
+        .ok_or_else(invalid)
 }
 
 /// Multiplies a decimal number by `unit` and drops the fraction.
@@ -119,5 +126,48 @@ pub fn age(seconds: i64) -> String {
     match units.iter().find(|(unit, _)| seconds >= 2 * unit) {
         Some((unit, letter)) => format!("{}{letter}", seconds / unit),
         None => format!("{seconds}s"),
+    }
+}
+
+/// Formats a count with its noun: `1 node`, `2 nodes`.
+pub fn pluralize<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    let ending = if count == N::from(1) { "" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::Memory;
+
+    #[test]
+    fn printed_durations_and_sizes_read_back() {
+        for power in 0..40 {
+            let number = 3_u64.pow(power);
+            let duration = Duration::from_nanos(number);
+            let text = humantime::format_duration(duration).to_string();
+            assert_eq!(read_duration(&text), Ok(duration), "{text}");
+            for bytes in [0, number, 1 << power, 3 << power] {
+                assert_eq!(read_size_or_zero(&Memory(bytes).exact()), Ok(bytes));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_capital_m_is_a_month() {
+        for (text, seconds) in [("1M", 2_630_016), ("1m", 60), ("1 Min", 60), ("1MIN", 60)] {
+            assert_eq!(read_duration(text), Ok(Duration::from_secs(seconds)));
+        }
+    }
+
+    #[test]
+    fn zero_is_a_size_only_where_it_is_allowed() {
+        for text in ["0", "0 MB", "0.0g"] {
+            assert_eq!(read_size_or_zero(text), Ok(0), "{text}");
+            assert!(read_size(text).is_err(), "{text}");
+        }
+        for text in ["", ".", "0x", "0.1"] {
+            assert!(read_size_or_zero(text).is_err(), "{text}");
+        }
     }
 }

@@ -12,7 +12,10 @@ use flotilla_protocol::ingress::RELAY_PORT;
 use flotilla_protocol::subnet::BadSubnet;
 
 use crate::monitoring_settings::URL_MAX_BYTES;
-use crate::parse::{ParseError, decimal, keyword, read_cpus, read_duration, read_size, switch};
+use crate::parse::{
+    ParseError, decimal, keyword, read_cpus, read_duration, read_size_or_zero, switch,
+};
+use crate::resources::Memory;
 use crate::{
     HostOptions, InvalidStrategy, MissingBind, NetworkDriver, OnNodeLoss, Policy, RandomPorts,
     Rebalance, SMALLEST_SUBNET, SurviveNodeLoss,
@@ -154,10 +157,10 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "slots" if lenient::is_keyword(text, NONE) => policy.slots = None,
         "slots" => policy.slots = Some(slots(text)?),
         "reserve-cpu" => policy.reserve.cpu_nanos = read_cpus(text)?,
-        "reserve-memory" => policy.reserve.memory_bytes = bytes(text)?,
+        "reserve-memory" => policy.reserve.memory_bytes = read_size_or_zero(text)?,
         "overcommit" => policy.overcommit_per_mille = overcommit(text)?,
         "default-cpu" => policy.default_claim.cpu_nanos = read_cpus(text)?,
-        "default-memory" => policy.default_claim.memory_bytes = bytes(text)?,
+        "default-memory" => policy.default_claim.memory_bytes = read_size_or_zero(text)?,
         "survive-node-loss" => policy.survive_node_loss = survive(text)?,
         "random-ports" => policy.random_ports = random_ports(text)?,
         "on-node-loss" => policy.on_node_loss = on_node_loss(text)?,
@@ -181,7 +184,7 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
         "rebalance" => policy.rebalance = rebalance(text)?,
         "missing-bind" => policy.missing_bind = missing_bind(text)?,
-        "upload-max-size" => policy.upload_limits.bytes = bytes(text)?,
+        "upload-max-size" => policy.upload_limits.bytes = read_size_or_zero(text)?,
         "upload-max-files" => policy.upload_limits.files = files(text)?,
         "service-hostconfig" => policy.service_hostconfig = service_hostconfig(text)?,
         "node-ingress" => policy.node_ingress = node_ingress(text)?,
@@ -211,10 +214,10 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
             .slots
             .map_or_else(|| NONE.to_owned(), |count| count.to_string()),
         "reserve-cpu" => cpus(reserve.cpu_nanos),
-        "reserve-memory" => memory(reserve.memory_bytes),
+        "reserve-memory" => Memory(reserve.memory_bytes).exact(),
         "overcommit" => (share as f64 / 1000.0).to_string(),
         "default-cpu" => cpus(default.cpu_nanos),
-        "default-memory" => memory(default.memory_bytes),
+        "default-memory" => Memory(default.memory_bytes).exact(),
         "survive-node-loss" => match policy.survive_node_loss {
             SurviveNodeLoss::Off => "off",
             SurviveNodeLoss::Warn => "warn",
@@ -260,7 +263,7 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         "unlisted-users" if policy.refuses_unlisted_users => "refuse".to_owned(),
         "unlisted-users" => "admin".to_owned(),
         "key-rotation" => humantime::format_duration(policy.key_rotation).to_string(),
-        "upload-max-size" => memory(policy.upload_limits.bytes),
+        "upload-max-size" => Memory(policy.upload_limits.bytes).exact(),
         "upload-max-files" => policy.upload_limits.files.to_string(),
         "missing-bind" => match policy.missing_bind {
             MissingBind::Auto => "auto",
@@ -274,27 +277,6 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
     KEYS.iter()
         .map(|key| ((*key).to_owned(), value(key)))
         .collect()
-}
-
-/// Returns the amount in the largest unit of which it is a whole number.
-pub(crate) fn memory(bytes: u64) -> String {
-    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    let fits = |(_, size): &&(&str, u64)| bytes > 0 && bytes.is_multiple_of(*size);
-    match units.iter().find(fits) {
-        Some((unit, size)) => format!("{}{unit}", bytes / size),
-        None => bytes.to_string(),
-    }
-}
-
-fn bytes(text: &str) -> Result<u64, ParseError> {
-    // `read_size` rejects zero, but can still check its unit.
-    let unit = text
-        .strip_prefix('0')
-        .filter(|unit| !unit.contains(|c: char| c.is_ascii_digit()));
-    match unit {
-        Some(unit) if read_size(&format!("1{unit}")).is_ok() => Ok(0),
-        _ => read_size(text).map(|bytes| bytes as u64),
-    }
 }
 
 fn random_ports(text: &str) -> Result<RandomPorts, SettingError> {

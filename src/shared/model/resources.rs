@@ -181,15 +181,27 @@ impl fmt::Display for Shortfall {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Memory(pub u64);
 
+impl Memory {
+    const UNITS: [(&str, u64); 4] = [
+        ("TiB", 1 << 40),
+        ("GiB", 1 << 30),
+        ("MiB", 1 << 20),
+        ("KiB", 1 << 10),
+    ];
+
+    /// Returns the amount in the largest unit of which it is a whole number, for values that are read back.
+    pub fn exact(self) -> String {
+        let fits = |(_, size): &&(&str, u64)| self.0 > 0 && self.0.is_multiple_of(*size);
+        match Self::UNITS.iter().find(fits) {
+            Some((unit, size)) => format!("{}{unit}", self.0 / size),
+            None => self.0.to_string(),
+        }
+    }
+}
+
 impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [(&str, u64); 4] = [
-            ("TiB", 1 << 40),
-            ("GiB", 1 << 30),
-            ("MiB", 1 << 20),
-            ("KiB", 1 << 10),
-        ];
-        match UNITS.iter().find(|(_, size)| self.0 >= *size) {
+        match Self::UNITS.iter().find(|(_, size)| self.0 >= *size) {
             Some((unit, size)) => write!(f, "{}{unit}", decimal(self.0, *size, 1)),
             None => write!(f, "{}B", self.0),
         }

@@ -3,10 +3,10 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use api_compat::system::info::bytes_size;
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{FILES, StoredKind, StoredPath};
 use flotilla_model::files::paths;
+use flotilla_model::resources::Memory;
 
 use super::drives::{native, portable};
 use super::pull::pull;
@@ -233,7 +233,7 @@ fn table(stored: &[StoredPath]) -> String {
         let (name, kind) = match it.bytes {
             Some(bytes) => (
                 format!("{:.12}", it.name),
-                format!("upload ({})", bytes_size(bytes)),
+                format!("upload ({})", Memory(bytes)),
             ),
             None => (it.name.clone(), "data".to_owned()),
         };

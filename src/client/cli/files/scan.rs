@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api_compat::system::info::bytes_size;
 use flotilla_model::Digest;
 use flotilla_model::files::{
     Check, Content, Entry, Hasher, Limits, Manifest, SourceKind, Totals, paths,
 };
+use flotilla_model::resources::Memory;
 use flotilla_runtime::clock;
 
 use super::drives::{native, portable};
@@ -228,7 +228,7 @@ fn too_large(root: &str, limit: &str, by_size: bool, max_files: u64) -> String {
         .max_by_key(|(_, it)| (it.bytes, it.files));
     let largest = largest.map_or_else(String::new, |(path, totals)| {
         let amount = if by_size {
-            bytes_size(totals.bytes)
+            Memory(totals.bytes).to_string()
         } else {
             format!("{} files", totals.files)
         };

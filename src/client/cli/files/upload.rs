@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api_compat::json::view::View;
-use api_compat::system::info::bytes_size;
 use bytes::Bytes;
 use flotilla_model::Digest;
 use flotilla_model::admin_api::UPLOADS;
 use flotilla_model::files::{Delta, MANAGER_MAX_BYTES, Manifest, Version, Wanted};
+use flotilla_model::resources::Memory;
 use flotilla_transport::{Body, collect_limited, empty};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -39,7 +39,7 @@ pub(super) async fn ensure(
     ensure!(
         fits,
         "the secret {source} is larger than {}",
-        bytes_size(MANAGER_MAX_BYTES)
+        Memory(MANAGER_MAX_BYTES)
     );
     let manifest = Arc::new(spawn_blocking(|| scan.manifest()).await??);
     let version = Version {
@@ -109,7 +109,7 @@ async fn send(
         io::stderr(),
         "Uploaded {} ({} sent)",
         wanted.source,
-        bytes_size(bytes)
+        Memory(bytes)
     );
     Ok(())
 }

@@ -10,6 +10,7 @@ use flotilla_model::SshTarget;
 use flotilla_model::admin_api::{
     AddNode, JoinToken, JoinTokenRequest, MANAGERS, NODES, Node, State,
 };
+use flotilla_model::parse::pluralize;
 use futures_util::future::try_join_all;
 
 use super::host::{Host, last_line};
@@ -23,7 +24,6 @@ use crate::command::runtime;
 use crate::connect::parse_name;
 use crate::health::{Members, lines};
 use crate::settle::Settle;
-use crate::status::count;
 
 const SETTLE: Settle = Settle {
     stable: Duration::ZERO,
@@ -116,8 +116,8 @@ impl Init {
                 bail!("{error:#}\nFix that and run the same command again{undo}");
             }
             run.record(earlier).save(&environment)?;
-            let nodes = count(run.hosts.len(), "node");
-            let managers = count(run.layout.managers.len(), "manager");
+            let nodes = pluralize(run.hosts.len(), "node");
+            let managers = pluralize(run.layout.managers.len(), "manager");
             writeln!(
                 out,
                 "Ready: {nodes} and {managers}. To use the cluster: docker context use {}",

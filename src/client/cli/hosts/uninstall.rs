@@ -10,6 +10,7 @@ use api_compat::extensions::labels;
 use clap::Args;
 use flotilla_model::Availability;
 use flotilla_model::admin_api::{State, VOLUMES, VolumeStatus};
+use flotilla_model::parse::pluralize;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -20,7 +21,6 @@ use crate::client::Client;
 use crate::command::runtime;
 use crate::health::{Members, filtered, lines, name_of, services};
 use crate::node::set_availability;
-use crate::status::count;
 use crate::{Environment, node_removal};
 
 /// The number of names in a line of the plan.
@@ -87,7 +87,7 @@ impl Uninstall {
             Ok(writeln!(
                 out,
                 "Flotilla is uninstalled from {}",
-                count(hosts.len(), "host")
+                pluralize(hosts.len(), "host")
             )?)
         }))
     }
@@ -216,7 +216,7 @@ impl Contents {
         ensure!(
             all <= found,
             "the cluster has {}, but these hosts have {found}: name the hosts of all",
-            count(all, "manager")
+            pluralize(all, "manager")
         );
         let nodes = self.members.nodes.iter();
         let is_away = nodes

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use flotilla_model::admin_api::{ManagerRole, State};
-use flotilla_model::parse::read_duration;
+use flotilla_model::parse::{pluralize, read_duration};
 
 use super::host::{Host, check_one_cluster};
 use super::package::{self, OwnProgram, Package, PackageFiles};
@@ -18,7 +18,6 @@ use crate::Environment;
 use crate::command::runtime;
 use crate::health::{Members, lines, name_of};
 use crate::settle::Settle;
-use crate::status::count;
 use crate::version;
 
 /// A manager that crashes soon after its start is noticed within this time.
@@ -133,7 +132,11 @@ impl Upgrade {
                 );
             }
         }
-        Ok(writeln!(out, "Upgraded {}", count(due.len(), "manager"))?)
+        Ok(writeln!(
+            out,
+            "Upgraded {}",
+            pluralize(due.len(), "manager")
+        )?)
     }
 
     async fn upgrade(
@@ -202,7 +205,7 @@ async fn check_cluster(hosts: &[Host]) -> Result<Members> {
     ensure!(
         all == found,
         "the cluster has {}, but these hosts run {found}: name each manager's host once",
-        count(all, "manager")
+        pluralize(all, "manager")
     );
     Ok(members)
 }

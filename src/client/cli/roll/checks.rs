@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use api_compat::extensions::labels;
 use flotilla_model::admin_api::{Loss, PLAN, Plan, PlanRequest, Stranded};
+use flotilla_model::parse::pluralize;
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -10,7 +11,6 @@ use serde_json::Value;
 use crate::client::{self, Client};
 use crate::drain::plan_drain;
 use crate::health::{Members, Problem, Work, filtered, lines};
-use crate::status::count;
 
 /// What taking a node out of service would do.
 pub(super) struct Effect {
@@ -67,10 +67,10 @@ impl Effect {
         } = &self.drain;
         let mut text: String = self.quorum.iter().map(|it| format!("{it}\n")).collect();
         if !self.is_drained {
-            let all = count(movable.len() + stranded.len(), "container");
+            let all = pluralize(movable.len() + stranded.len(), "container");
             return text + &format!("Waiting for the host meanwhile: {all}\n");
         }
-        text += &format!("Moving away: {}\n", count(movable.len(), "container"));
+        text += &format!("Moving away: {}\n", pluralize(movable.len(), "container"));
         let describe = |it: &Stranded| match it.is_job {
             true => Problem::new(&it.container, "the drain waits until it exits"),
             false => Problem::new(&it.container, &it.why),

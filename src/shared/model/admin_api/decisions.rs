@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::nodes::Resources;
 use crate::Strategy;
+use crate::parse::pluralize;
 
 /// A scheduling decision: the response to `GET /flotilla/v1/decisions/{container}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,13 +86,10 @@ pub struct Standing {
 impl Standing {
     /// Describes the factors that lower the node's rank.
     pub fn drawbacks(&self) -> Vec<String> {
-        let plural = if self.soft_unmet == 1 { "" } else { "s" };
+        let unmet = pluralize(self.soft_unmet, "soft constraint");
         let all = [
             (!self.has_image, "lacks the image"),
-            (
-                self.soft_unmet > 0,
-                &format!("violates {} soft constraint{plural}", self.soft_unmet),
-            ),
+            (self.soft_unmet > 0, &format!("violates {unmet}")),
             (self.suspect, "missed the last probe"),
             (self.unsteady, "went down more than once recently"),
         ];

@@ -229,7 +229,7 @@ impl Limits {
     pub fn exceeded_by(self, totals: Totals, entries: usize) -> Option<String> {
         let directories = (entries as u64).saturating_sub(totals.files + 1);
         if totals.bytes > self.bytes {
-            let limit = api_compat::system::info::bytes_size(self.bytes);
+            let limit = crate::resources::Memory(self.bytes);
             return Some(format!("the limit of {limit} (upload-max-size)"));
         }
         (totals.files.max(directories) > self.files)

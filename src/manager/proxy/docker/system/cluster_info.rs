@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use api_compat::go::timestamp::rfc3339_nano;
 use api_compat::system::info::{ClusterInfo, NodeDetails, NodeRow};
 use flotilla_model::inventory::{Health, Liveness, Node};
+use flotilla_model::parse::pluralize;
 use flotilla_model::{Availability, Endpoint, NodeName};
 use flotilla_peers::Known;
 use flotilla_planner::view::View;
@@ -22,11 +23,10 @@ pub(super) fn begin(
     joining: usize,
     now: Timestamp,
 ) -> ClusterInfo {
-    let plural = if nodes == 1 { "" } else { "s" };
     let row = |key: &str, value: String| (key.to_owned(), value);
     ClusterInfo {
         id: cluster.id().map(|id| id.to_string()).unwrap_or_default(),
-        operating_system: format!("{PRODUCT_VERSION} ({nodes} node{plural})"),
+        operating_system: format!("{PRODUCT_VERSION} ({})", pluralize(nodes, "node")),
         system_time: rfc3339_nano(now),
         rows: vec![
             row("Strategy", cluster.policy().strategy.to_string()),
@@ -149,9 +149,9 @@ pub(super) fn add_node(
 
 /// Warns that two clusters share an engine, which happens if a manager starts without its data and without `--join`.
 fn another_cluster(node: &NodeName, containers: usize) -> String {
-    let plural = if containers == 1 { "" } else { "s" };
+    let containers = pluralize(containers, "container");
     format!(
-        "WARNING: node {node} has {containers} container{plural} of another Flotilla cluster: if that one still has managers, \
+        "WARNING: node {node} has {containers} of another Flotilla cluster: if that one still has managers, \
          this manager has to join it (--join, --token) with an empty data directory"
     )
 }
