@@ -69,7 +69,7 @@ step_install() {
 step_doctor() {
     if one 'flotilla doctor --config /etc/flotilla.toml' >report; then return 1; fi
     [[ $(grep -c 'FAIL overlay port' report) == 2 ]] || { cat report && return 1; }
-    rules=$(sed -n "/^# ufw /{s/^# //;s|10\.0\.0\.0/24|${ONE%.*}.0/24|;s|10\.0\.0\.1 |$ONE |;p}" "$REPOSITORY/docs/hosts.md")
+    rules=$(sed -n "/^# ufw /{s/^# //;s|10\.0\.0\.0/24|${ONE%.*}.0/24|;s|10\.0\.0\.1 |$ONE |;p}" "$REPOSITORY/docs/start/hosts.md")
     one "$rules"
     two "$rules"
     one 'flotilla doctor --config /etc/flotilla.toml' | tee report

@@ -24,6 +24,8 @@ type Rules = &'static [(&'static str, Rule)];
 const TLS: &str = "--listen tcp://0.0.0.0:2376";
 const PACKAGE: Rule =
     Elsewhere("it changes the machine; the tours of whole machines install the package");
+const MACHINES: Rule = Elsewhere("it needs whole machines; see the tour of a release");
+const CROSS_BUILD: Rule = Elsewhere("it needs another toolchain, and is not tested");
 
 const GETTING_STARTED: Rules = &[("flotilla dashboard", Serves("http://"))];
 const ACCESS: Rules = &[
@@ -105,6 +107,23 @@ const FAILURES: Rules = &[
          until docker inspect web.superseded; do sleep 1; done",
     ),
 )];
+const HOSTS: Rules = &[
+    ("root@10.0.0.1", Means("root@host1")),
+    ("root@10.0.0.2", Means("root@host2")),
+    (
+        "doctor --config",
+        After("echo 'engine = [\"ssh://root@host1\"]' >/etc/flotilla.toml"),
+    ),
+    ("flotilla init", MACHINES),
+    (
+        "ufw ",
+        Elsewhere("it changes the machine; the tours of whole machines run it"),
+    ),
+    (
+        "firewall-cmd",
+        Elsewhere("it changes the machine, and is not tested"),
+    ),
+];
 const INGRESS: Rules = &[
     ("node-ingress", After("docker swarm init")),
     (
@@ -113,6 +132,23 @@ const INGRESS: Rules = &[
             "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop.example.org -addext subjectAltName=DNS:shop.example.org -keyout key.pem -out fullchain.pem",
         ),
     ),
+];
+const INSTALL: Rules = &[
+    ("flotilla init", MACHINES),
+    ("flotilla uninstall", MACHINES),
+    ("apt install", PACKAGE),
+    ("install -m", PACKAGE),
+    ("groupadd", PACKAGE),
+    ("systemctl daemon-reload", PACKAGE),
+    ("systemctl enable", PACKAGE),
+    (
+        "docker build -t flotilla",
+        Elsewhere("it needs a registry, and is not tested"),
+    ),
+    ("--name flotilla", Elsewhere("it needs that image")),
+    ("apt-get", CROSS_BUILD),
+    ("rustup", CROSS_BUILD),
+    ("cargo build", CROSS_BUILD),
 ];
 const MONITORING: Rules = &[
     ("flotilla dashboard", Serves("http")),
@@ -168,6 +204,7 @@ const STACKS: Rules = &[(
     "stack deploy",
     After("docker swarm init; mkdir site; echo hello >site/index.html"),
 )];
+const UPGRADE: Rules = &[("flotilla upgrade", MACHINES), ("install -m", PACKAGE)];
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
@@ -184,7 +221,9 @@ pub(super) fn cases() -> Vec<Case> {
         page!("containers", "compose/containers", "", CONTAINERS),
         page!("disks", "operate/disks", "", &[]),
         page!("failures", "recovery/failures", "", FAILURES),
+        page!("hosts", "start/hosts", "", HOSTS),
         page!("ingress", "network/ingress", "", INGRESS),
+        page!("install", "start/install", "", INSTALL),
         page!("monitoring", "operate/monitoring", "", MONITORING),
         page!("networking", "network/networking", "", &[]),
         page!("operations", "operate/operations", TLS, OPERATIONS),
@@ -193,5 +232,6 @@ pub(super) fn cases() -> Vec<Case> {
         page!("security", "security/security", "", SECURITY),
         page!("services", "services/services", "", SERVICES),
         page!("stacks", "deploy/stacks", "", STACKS),
+        page!("upgrade", "start/upgrade", "", UPGRADE),
     ]
 }
