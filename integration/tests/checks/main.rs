@@ -4,6 +4,7 @@ mod corpus;
 mod features;
 mod hostile;
 mod layout;
+mod links;
 #[path = "../../fuzz/targets"]
 mod targets {
     pub(crate) mod access;
