@@ -1,0 +1,10 @@
+#!/usr/bin/env python
+"""Runs Django's commands, and those in shop/management/commands."""
+
+import os
+
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")
+    execute_from_command_line()

@@ -1,0 +1,3 @@
+"""A print shop: customers order prints of the designs that they upload."""
+
+RELEASE = 1
