@@ -11,6 +11,7 @@ mod clients;
 mod debian;
 mod libraries;
 mod sources;
+mod stand_ins;
 mod storage;
 mod strict_clients;
 
@@ -31,6 +32,7 @@ pub use self::libraries::{
     browser, docker_py, docker_py_5, dockerode, old_compose, testcontainers_node,
     testcontainers_python,
 };
+pub use self::stand_ins::stand_ins;
 pub(crate) use self::storage::xfs_io;
 pub use self::storage::{mariadb_image, mkfs_xfs, restic, seaweedfs, stateful_images};
 pub use self::strict_clients::{openapi_document, strict_python};
