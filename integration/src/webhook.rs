@@ -59,11 +59,17 @@ impl Webhook {
         self.shared.refused.load(Ordering::SeqCst)
     }
 
+    /// Returns the accepted messages, oldest first.
+    #[must_use]
+    pub fn messages(&self) -> Vec<String> {
+        let all = self.shared.accepted.lock();
+        all.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Returns the first word of each accepted message that contains this text.
     #[must_use]
     pub fn states(&self, about: &str) -> Vec<String> {
-        let all = self.shared.accepted.lock();
-        let all = all.unwrap_or_else(PoisonError::into_inner);
+        let all = self.messages();
         let matching = all.iter().filter(|it| it.contains(about));
         matching
             .filter_map(|it| it.split(' ').next().map(str::to_owned))

@@ -103,7 +103,8 @@ pub(super) fn suite(case: &str) -> &str {
 }
 
 /// Returns true if a name matches a pattern, in which `*` stands for any text.
-pub(super) fn matches(pattern: &str, name: &str) -> bool {
+#[must_use]
+pub fn matches(pattern: &str, name: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else {
         return pattern == name;
     };

@@ -17,6 +17,7 @@ use crate::process;
 use choice::Changes;
 pub use choice::Selection;
 use lists::Lists;
+pub use lists::matches;
 
 const GATE: &str = "integration/selection/gate.txt";
 const FULL: &str = "integration/selection/full.txt";

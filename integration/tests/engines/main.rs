@@ -31,6 +31,7 @@ mod requests;
 mod sdks;
 mod services;
 mod shared_data;
+mod shop;
 mod sizes;
 mod stores;
 mod upgrades;
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
         machines::release_suite(),
         kernels::suite(),
         durability::suite(),
+        shop::suite(),
         deploys::example_suite(),
         dashboard::suite(),
         differential::suite(),

@@ -16,14 +16,14 @@ const MANAGER_DISK_MIB: u64 = 512;
 pub(super) const HOSTS: [usize; 3] = [0, 1, 2];
 
 /// A host and its manager have the same index.
-pub(super) struct Cluster<'lab> {
-    pub(super) lab: &'lab Lab,
+pub(crate) struct Cluster<'lab> {
+    pub(crate) lab: &'lab Lab,
     managers: Managers<'lab>,
     disks: Vec<Disk>,
 }
 
 /// The clients of one manager.
-pub(super) struct Client(pub(super) Docker);
+pub(crate) struct Client(pub(crate) Docker);
 
 /// A row of `flotilla volume ls`.
 #[derive(Debug, serde::Deserialize)]
@@ -39,7 +39,7 @@ pub(super) struct Volume {
 }
 
 impl<'lab> Cluster<'lab> {
-    pub(super) fn start(lab: &'lab Lab) -> Result<Self> {
+    pub(crate) fn start(lab: &'lab Lab) -> Result<Self> {
         let mut disks = Vec::new();
         let managers = Managers::start_with(lab, HOSTS.len(), |index, manager| {
             let image = lab.host(index).dir().join("manager.img");
@@ -68,7 +68,7 @@ impl<'lab> Cluster<'lab> {
     }
 
     /// Returns the index of a host that `flotilla` has named.
-    pub(super) fn index(&self, node: Option<&str>) -> Result<usize> {
+    pub(crate) fn index(&self, node: Option<&str>) -> Result<usize> {
         let mut names = self.lab.hosts().iter().map(Host::name);
         names
             .position(|it| Some(it) == node)
@@ -83,7 +83,7 @@ impl<'lab> Cluster<'lab> {
     }
 
     /// Cuts the power of hosts and their managers.
-    pub(super) fn cut_power(&mut self, hosts: &[usize]) -> Result<()> {
+    pub(crate) fn cut_power(&mut self, hosts: &[usize]) -> Result<()> {
         hosts.iter().try_for_each(|it| self.lab.host(*it).cut())?;
         hosts.iter().try_for_each(|it| self.managers.hang(*it))?;
         hosts
@@ -104,7 +104,7 @@ impl<'lab> Cluster<'lab> {
     }
 
     /// Starts all hosts and managers that are off.
-    pub(super) fn restore_power(&mut self) -> Result<()> {
+    pub(crate) fn restore_power(&mut self) -> Result<()> {
         (self.lab).each(|host| {
             if host.is_on() {
                 Ok(())
@@ -124,7 +124,7 @@ impl<'lab> Cluster<'lab> {
     }
 
     /// Waits until all managers are reachable and all nodes are ready.
-    pub(super) fn wait_until_ready(&self) -> Result<()> {
+    pub(crate) fn wait_until_ready(&self) -> Result<()> {
         wait::until_true("all managers and nodes", TIMEOUT, || {
             let client = self.client_of(self.leader()?);
             let managers = client.flotilla("manager ls")?;
@@ -137,7 +137,7 @@ impl<'lab> Cluster<'lab> {
     }
 
     /// Describes the cluster after a failure, and saves the managers' logs beside those of the engines.
-    pub(super) fn diagnostics(&self) -> String {
+    pub(crate) fn diagnostics(&self) -> String {
         let mut parts = Vec::new();
         let mut add = |title: String, output: Result<Output>| {
             let text = output.map_or_else(|it| format!("{it:#}"), |it| it.stdout + &it.stderr);
@@ -177,7 +177,8 @@ impl<'lab> Cluster<'lab> {
         parts.join("\n")
     }
 
-    fn client_of(&self, index: usize) -> Client {
+    /// Returns the clients of the manager on this host.
+    pub(crate) fn client_of(&self, index: usize) -> Client {
         Client(self.managers.docker(index).clone().timeout(TIMEOUT))
     }
 }

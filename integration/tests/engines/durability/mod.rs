@@ -4,7 +4,7 @@
 //! faults, `SEED` their order, and `FAULT` a part of the names to draw from. `KEEP=1` keeps the disks and logs.
 
 mod backups;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod databases;
 mod faults;
 mod gateway;

@@ -1,0 +1,68 @@
+//! The shop's tour: the life of the application in `examples/shop` on three hosts, while customers place orders.
+//!
+//! To add a step, write a function in `steps.rs` that acts and returns what it expects, and list it below. After each step,
+//! `tour.rs` checks the failed requests, the running release, the orders, `flotilla status` and the alerts.
+
+mod checkout;
+mod customers;
+mod expected;
+mod orders;
+mod steps;
+mod tour;
+
+use anyhow::{Context as _, Result, ensure};
+use integration::harness::{Suite, case};
+use integration::lab::{HostSpec, Lab, Spec};
+
+use self::expected::Expected;
+use self::tour::Step;
+
+const DISK_MIB: u64 = 4096;
+
+/// The tour of the merge gate.
+const SHORT: &[Step] = &[
+    ("deploy", steps::deploy),
+    ("new release", steps::new_release),
+    ("standby copies", steps::standby_copies),
+    ("power cut", steps::power_cut),
+];
+
+const WHOLE: &[Step] = &[
+    ("deploy", steps::deploy),
+    ("new release", steps::new_release),
+    ("rollback", steps::rollback),
+    ("standby copies", steps::standby_copies),
+    ("power cut", steps::power_cut),
+    ("power returns", steps::power_returns),
+    ("backup", steps::backup),
+    ("restore", steps::restore),
+    ("quiet minute", steps::quiet_minute),
+];
+
+pub(crate) fn suite() -> Suite {
+    let spec = Spec {
+        hosts: vec![HostSpec::default().disk_mib(DISK_MIB); 3],
+        keep: false,
+    };
+    let cases = vec![
+        case("the_short_tour_passes", |lab| tour::run(lab, SHORT)),
+        case("the_whole_tour_passes", |lab| tour::run(lab, WHOLE)),
+        case("a_damaged_upload_is_caught", planted_damage),
+    ];
+    Suite::new("shop", spec, cases)
+}
+
+/// Shows that the tour can fail.
+fn planted_damage(lab: &Lab) -> Result<()> {
+    let damage: Step = ("damage", |tour| {
+        tour.docker("compose exec web sh -c 'echo >>$(ls media/designs/* | head -n 1)'")?;
+        Ok(Expected::default())
+    });
+    let outcome = tour::run(lab, &[("deploy", steps::deploy), damage]);
+    let error = outcome.err().context("the damage went unnoticed")?;
+    let is_caught = error
+        .to_string()
+        .starts_with("damage: an order was Some(Whole), and is now Damaged");
+    ensure!(is_caught, "{error:#}");
+    Ok(())
+}

@@ -1,0 +1,176 @@
+//! The steps of the tour. Each acts as the shop's developer would, or causes a fault, and returns what it expects.
+//!
+//! A comment that begins with "Limit" marks what Flotilla does not do well yet. The bound beside it is to be tightened.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use integration::s3::S3;
+use integration::{managers, protection};
+
+use super::expected::Expected;
+use super::orders;
+use super::tour::Tour;
+
+const VOLUMES: [&str; 3] = ["shop_pgdata", "shop_uploads", "shop_static"];
+
+/// Deploys the unchanged file.
+pub(super) fn deploy(tour: &mut Tour<'_>) -> Result<Expected> {
+    tour.docker("compose up -d --build --wait")?;
+    tour.customers.visit_running_hosts();
+    Ok(Expected {
+        release: Some(tour.checkout.release()),
+        ..Expected::default()
+    })
+}
+
+pub(super) fn new_release(tour: &mut Tour<'_>) -> Result<Expected> {
+    tour.checkout.write_next_release()?;
+    tour.docker("compose up -d --build")?;
+    restart_nginx(tour)?;
+    Ok(Expected {
+        release: Some(tour.checkout.release()),
+        // Limit: as on one server, the old version stops before the migration.
+        outage: Duration::from_secs(40),
+        ..Expected::default()
+    })
+}
+
+/// The previous release runs on the migrated database.
+pub(super) fn rollback(tour: &mut Tour<'_>) -> Result<Expected> {
+    tour.flotilla("rollback shop")?;
+    restart_nginx(tour)?;
+    Ok(Expected {
+        release: Some(tour.checkout.release() - 1),
+        // Limit: the web server stops before its successor starts, and nginx needs its restart after the last service.
+        outage: Duration::from_secs(40),
+        ..Expected::default()
+    })
+}
+
+pub(super) fn standby_copies(tour: &mut Tour<'_>) -> Result<Expected> {
+    for volume in VOLUMES {
+        tour.flotilla(&format!(
+            "volume protect {volume} --replica 5s --failover auto"
+        ))?;
+    }
+    // Limit: the anonymous volume of Redis prevents the project's failover, even if it has a standby copy too.
+    tour.checkout.write(
+        "compose.override.yaml",
+        "services: {redis: {labels: {com.flotilla.on-node-loss: move}}}",
+    )?;
+    // Limit: a host that returns after a failover restarts the containers that are older than the protection.
+    tour.docker("compose up -d --force-recreate")?;
+    wait_for_copies(tour)?;
+    Ok(Expected {
+        release: Some(tour.checkout.release()),
+        outage: Duration::from_secs(75),
+        // Limit: the images reach the standby one at a time, and a critical alert begins if that takes a minute.
+        passing_alerts: vec!["VolumeProblem *volume shop_*image*".to_owned()],
+        ..Expected::default()
+    })
+}
+
+/// The host of the database loses its power, and with it its manager and all unsynced writes.
+pub(super) fn power_cut(tour: &mut Tour<'_>) -> Result<Expected> {
+    let node = protection::status(tour.endpoint(), "shop_pgdata")?.node;
+    let index = tour.cluster.index(node.as_deref())?;
+    let copied = wait_for_copies(tour)?;
+    tour.cluster.cut_power(&[index])?;
+    let cut = Instant::now();
+    tour.customers.visit_running_hosts();
+    let host = tour.cluster.lab.host(index);
+    let node = host.name();
+    let manager = managers::address(host);
+    Ok(Expected {
+        outage: Duration::from_secs(45),
+        loss: Some(copied..cut),
+        // Limit: neither the status nor an alert reports the failover and its lost orders.
+        problems: vec![
+            format!("node {node}: down*(NodeLost)"),
+            format!("manager {manager}: unreachable*(ManagerIsolated)"),
+            "cluster *(QuorumAtRisk)".to_owned(),
+        ],
+        alerts: alerts_of_lost_host("FIRING", node, &manager),
+        ..Expected::default()
+    })
+}
+
+pub(super) fn power_returns(tour: &mut Tour<'_>) -> Result<Expected> {
+    let mut hosts = tour.cluster.lab.hosts().iter();
+    let host = hosts.find(|it| !it.is_on()).context("no host is off")?;
+    tour.cluster.restore_power()?;
+    tour.cluster.wait_until_ready()?;
+    tour.customers.visit_running_hosts();
+    Ok(Expected {
+        alerts: alerts_of_lost_host("RESOLVED", host.name(), &managers::address(host)),
+        ..Expected::default()
+    })
+}
+
+/// The database comes first, so that each order in its backup has its upload in the other.
+pub(super) fn backup(tour: &mut Tour<'_>) -> Result<Expected> {
+    let repository = S3::start(tour.cluster.lab)?;
+    repository.connect(tour.endpoint())?;
+    tour.backup = Some((repository, Instant::now()));
+    tour.flotilla("volume backup shop_pgdata")?;
+    tour.flotilla("volume backup shop_uploads")?;
+    Ok(Expected::default())
+}
+
+/// A mistake deletes all orders and uploads. The standby copies follow it, so only the backup helps.
+pub(super) fn restore(tour: &mut Tour<'_>) -> Result<Expected> {
+    let (_, backed_up) = *tour.backup.as_ref().context("no backup")?;
+    let shop = tour.customers.url(0);
+    let oldest = orders::list(&shop)?.swap_remove(0).customer;
+    tour.docker(
+        "compose run --rm --no-deps web sh -c './manage.py flush --noinput && rm media/designs/*'",
+    )?;
+    let is_deleted = orders::list(&shop)?.iter().all(|it| it.customer != oldest);
+    ensure!(is_deleted, "the orders are still there");
+
+    tour.docker("compose stop")?;
+    let stopped = Instant::now();
+    tour.flotilla("volume restore shop_pgdata --overwrite")?;
+    tour.flotilla("volume restore shop_uploads --overwrite")?;
+    tour.docker("compose up -d")?;
+    wait_for_copies(tour)?;
+    Ok(Expected {
+        outage: Duration::from_secs(75),
+        loss: Some(backed_up..stopped),
+        ..Expected::default()
+    })
+}
+
+/// Most alerts begin after a condition has lasted for a minute, so an earlier step may still cause one.
+pub(super) fn quiet_minute(_: &mut Tour<'_>) -> Result<Expected> {
+    thread::sleep(Duration::from_secs(65));
+    Ok(Expected::default())
+}
+
+/// Limit: as on one server, nginx resolves `web` only at its start, and a new container may have another address.
+fn restart_nginx(tour: &Tour<'_>) -> Result<()> {
+    tour.docker("compose restart nginx").map(drop)
+}
+
+/// Waits for new standby copies of all volumes, and returns the time up to which they have all writes.
+fn wait_for_copies(tour: &Tour<'_>) -> Result<Instant> {
+    let since = Instant::now();
+    for volume in VOLUMES {
+        protection::wait_for(tour.endpoint(), volume, "a new copy", |it| {
+            // A report may be a second old.
+            let limit = since.elapsed().as_secs_f64() - 1.5;
+            it.copy_age_seconds.is_some_and(|age| age < limit) && it.problems.is_empty()
+        })?;
+    }
+    Ok(since)
+}
+
+fn alerts_of_lost_host(state: &str, node: &str, manager: &str) -> Vec<String> {
+    vec![
+        format!("[{state}] NodeLost *{node}*"),
+        format!("[{state}] ManagerIsolated *{manager}*"),
+        format!("[{state}] QuorumAtRisk *"),
+    ]
+}
