@@ -50,15 +50,17 @@ fn configurations(world: &World) -> Vec<wire::Configuration> {
 
 #[test]
 fn only_selected_nodes_open_ports_and_get_certificates() {
+    let off = ("node-ingress", "off");
     let second = ("node-ingress", "node.hostname==host2");
     let encryption = ("encryption", "on");
     for (settings, expected) in [
-        (&[][..], &[][..]),
+        (&[off][..], &[][..]),
+        (&[], &[true; 3]),
         (&[("node-ingress", "all")], &[true; 3]),
         (&[second], &[true]),
         // The others are only relays.
         (&[second, encryption], &[false, true, false]),
-        (&[encryption], &[false; 3]),
+        (&[off, encryption], &[false; 3]),
     ] {
         let all = configurations(&world(settings, 8080));
         assert_eq!(all.len(), expected.len(), "{settings:?}");

@@ -574,14 +574,14 @@ fn a_container_joins_the_networks_that_it_is_seen_in() {
     check(&mut world, &[], "LeaveNetwork");
     check(&mut world, &[1, 2], "JoinNetwork");
     world.apply(Command::LeaveNetworkLater { request, network });
-    // The disconnect has not reached the engine yet.
-    check(&mut world, &[1], "");
+    // The disconnect has not reached the engine yet. It has outdated the create spec, which is fetched once nothing else is due.
+    check(&mut world, &[1], "FetchCreateSpec");
     check(&mut world, &[1, 2], "JoinNetwork");
-    check(&mut world, &[], "");
+    check(&mut world, &[], "FetchCreateSpec");
     let job = DeferredJob::Disconnect { request, network };
     world.apply(Command::JobDone { node: node(1), job });
     check(&mut world, &[1], "JoinNetwork");
-    check(&mut world, &[], "");
+    check(&mut world, &[], "FetchCreateSpec");
 }
 
 #[test]
