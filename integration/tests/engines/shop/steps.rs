@@ -97,11 +97,20 @@ pub(super) fn power_cut(tour: &mut Tour<'_>) -> Result<Expected> {
     })
 }
 
+/// The host must not start the shop on its old data, where customers' orders would be lost.
 pub(super) fn power_returns(tour: &mut Tour<'_>) -> Result<Expected> {
     let mut hosts = tour.cluster.lab.hosts().iter();
     let host = hosts.find(|it| !it.is_on()).context("no host is off")?;
     tour.cluster.restore_power()?;
     tour.cluster.wait_until_ready()?;
+    let starts = host.docker(&[
+        "events",
+        "--since=1",
+        &format!("--until={}", protection::now()),
+        "--filter=event=start",
+        "--filter=label=com.docker.compose.project=shop",
+    ])?;
+    ensure!(starts.is_empty(), "the old containers have run: {starts}");
     tour.customers.visit_running_hosts();
     Ok(Expected {
         alerts: alerts_of_lost_host("RESOLVED", host.name(), &managers::address(host)),
