@@ -8,6 +8,7 @@ use integration::lab::Lab;
 use integration::managers::{Managers, SETTLE_TIMEOUT};
 use integration::protection::{TIMEOUT, wait_for_copy};
 use integration::{agents, http, releases, wait};
+use serde_json::Value;
 
 use super::{ALL, MANAGERS, SLEEP};
 
@@ -35,6 +36,8 @@ struct NodeProgram {
     kind: String,
     /// The name is a digest of the program.
     image: String,
+    /// The image's name in the container's labels. Version 0.2.0 leaves it out.
+    label: String,
 }
 
 impl<'lab> Scene<'lab> {
@@ -237,10 +240,13 @@ impl<'lab> Scene<'lab> {
         let places = |all: &BTreeSet<NodeProgram>| {
             Vec::from_iter(all.iter().map(|it| format!("{} {}", it.host, it.kind)))
         };
+        let is_upgraded = |new: &NodeProgram| {
+            new.label == new.image && old.iter().all(|old| old.image != new.image)
+        };
         wait::until_true("new node programs", TIMEOUT, || {
             let new = self.node_programs()?;
             ensure!(
-                places(&new) == places(old) && new.is_disjoint(old),
+                places(&new) == places(old) && new.iter().all(is_upgraded),
                 "{old:#?} became {new:#?}"
             );
             Ok(true)
@@ -278,23 +284,29 @@ impl<'lab> Scene<'lab> {
         Ok(all)
     }
 
-    /// Returns the node programs. Fails if one does not run, or has another image than its label names.
+    /// Returns the node programs. Fails if one does not run.
     fn node_programs(&self) -> Result<BTreeSet<NodeProgram>> {
-        // A list has only the image's ID once the tag is gone.
-        let format = r#"{{.State.Status}} {{index .Config.Labels "com.flotilla.switch"}} {{.Config.Image}} {{index .Config.Labels "com.flotilla.switch.image"}}"#;
         let mut all = BTreeSet::new();
         for host in self.lab.hosts() {
             for name in agents::names(host, agents::ALL)? {
-                let line = host.docker(&["inspect", "-f", format, &name])?;
-                let is_valid = match Vec::from_iter(line.split(' '))[..] {
-                    ["running", kind, image, label] if image == label => all.insert(NodeProgram {
-                        host: host.name().to_owned(),
-                        kind: kind.to_owned(),
-                        image: image.to_owned(),
-                    }),
-                    _ => false,
+                let inspected = host.docker(&["inspect", "-f", "{{json .}}", &name])?;
+                let inspected: Value = serde_json::from_str(&inspected)?;
+                let text = |path| {
+                    inspected
+                        .pointer(path)
+                        .and_then(Value::as_str)
+                        .unwrap_or_default()
+                        .to_owned()
                 };
-                ensure!(is_valid, "unexpected container on {}: {line}", host.name());
+                let state = text("/State/Status");
+                ensure!(state == "running", "{name} on {} is {state}", host.name());
+                let is_new = all.insert(NodeProgram {
+                    host: host.name().to_owned(),
+                    kind: text("/Config/Labels/com.flotilla.switch"),
+                    image: text("/Config/Image"),
+                    label: text("/Config/Labels/com.flotilla.switch.image"),
+                });
+                ensure!(is_new, "{name} on {} has a duplicate", host.name());
             }
         }
         Ok(all)
