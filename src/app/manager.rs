@@ -132,6 +132,8 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         state_source: Some(state_source(&managers)),
     })
     .await?;
+    // The log of a new cluster begins at the first feature level.
+    managers.upgrade_log().await.map_err(ReadyError::from)?;
     let Assembly {
         manager,
         ingress,

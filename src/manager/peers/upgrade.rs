@@ -91,7 +91,7 @@ fn admits_v1(cluster_level: u32, was_old: bool, reported: Option<u32>) -> bool {
 impl Managers {
     /// Waits until the log has the base level. The leader raises it, unless it reaches a member that is too old. Members that
     /// are down do not count, because they cannot report a new version, and may never return.
-    pub(super) async fn upgrade_log(&self) -> Result<(), MixedCluster> {
+    pub async fn upgrade_log(&self) -> Result<(), MixedCluster> {
         while self.store.view().feature_level() < BASE_LEVEL {
             // An attempt records its refusal before it ends, so this is read first.
             let has_tried_all = self.links.has_tried_all(&self.store.status().borrow());

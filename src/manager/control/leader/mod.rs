@@ -136,10 +136,6 @@ impl Core {
             if core.cluster().id() != Some(core.cluster_id()) {
                 core.commit(init).await?;
             }
-            // A new log begins at the first feature level.
-            for command in core.cluster().upgrade() {
-                core.commit(command).await?;
-            }
             Ok(Arc::new(core))
         })
     }
