@@ -111,7 +111,7 @@ impl Assembly {
             open = open.count(),
             "stopping: waiting for requests in progress"
         );
-        let _ = tokio::time::timeout(HISTORY_TIMEOUT, self.manager.core.store_history()).await;
+        let _ = tokio::time::timeout(HISTORY_TIMEOUT, self.manager.history.store()).await;
         step_down.await;
         let unfinished = self.tasks.stop_and_wait(open.none(), grace_period).await;
         if unfinished > 0 {

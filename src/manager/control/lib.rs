@@ -10,6 +10,7 @@
 //! | `leader/` | [`Core`] | the log, the current term, views, peers and the CA |
 //! | `nodes/` | [`Nodes`] | registration and failure detection |
 //! | `images/` | [`Images`] | tags and image transfers |
+//! | `history/` | [`History`] | history entries, and the logs of containers that are gone |
 //! | `disks/` | [`Disks`] | disk checks and image garbage collection |
 //! | `cleanup/` | [`Cleanup`] | removed, replaced and superseded containers |
 //! | `networks/` | [`Networks`] | networks and overlay switches |
@@ -38,6 +39,7 @@ mod engine_calls;
 mod error;
 mod files;
 mod helper_container;
+mod history;
 mod images;
 mod job_error;
 mod leader;
@@ -66,6 +68,7 @@ pub use crate::containers::ports::PORTS_PATH;
 pub use crate::deploys::Deploys;
 pub use crate::disks::Disks;
 pub use crate::files::Files;
+pub use crate::history::History;
 pub use crate::images::Images;
 pub use crate::images::moved_tags::TagMove;
 pub use crate::leader::Core;

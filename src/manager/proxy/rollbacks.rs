@@ -232,7 +232,7 @@ impl Rollback {
                 self.api
                     .proxy
                     .manager
-                    .core
+                    .history
                     .keep_replaced_log(&container)
                     .await;
             }

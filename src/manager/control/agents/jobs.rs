@@ -31,24 +31,24 @@ pub(crate) struct KeeperJob<'a> {
     server: Option<NodeId>,
 }
 
-impl Core {
+impl<'a> KeeperJob<'a> {
     /// Runs a job to its end.
-    pub(crate) async fn run_on_keeper(
-        &self,
-        term: &Term,
-        node: NodeId,
-        job: Job,
-    ) -> Result<Outcome, Error> {
-        self.start_on_keeper(term, node, job)?.outcome().await
-    }
-
-    /// Starts a job.
-    pub(crate) fn start_on_keeper<'a>(
-        &'a self,
+    pub(crate) async fn run(
+        core: &'a Core,
         term: &'a Term,
         node: NodeId,
         job: Job,
-    ) -> Result<KeeperJob<'a>, Error> {
+    ) -> Result<Outcome, Error> {
+        Self::start(core, term, node, job)?.outcome().await
+    }
+
+    /// Starts a job.
+    pub(crate) fn start(
+        core: &'a Core,
+        term: &'a Term,
+        node: NodeId,
+        job: Job,
+    ) -> Result<Self, Error> {
         let server = match job.location() {
             Some(Location::Directory { node: server, .. }) => {
                 server.parse().ok().filter(|it| *it != node)
@@ -56,21 +56,19 @@ impl Core {
             Some(Location::S3(_)) | None => None,
         };
         let id = RequestId::from_bytes(clock::random_bytes()).to_string();
-        let started = KeeperJob {
-            core: self,
+        let started = Self {
+            core,
             term,
             id: id.clone(),
             node,
             server,
         };
-        self.view(|view| started.check_nodes(view))?;
+        core.view(|view| started.check_nodes(view))?;
         term.agents.jobs.lock().insert(id, (node, job));
         term.agents.rounds.request();
         Ok(started)
     }
-}
 
-impl KeeperJob<'_> {
     /// Waits for the result. Fails if a node goes down or the term ends.
     pub(crate) async fn outcome(&self) -> Result<Outcome, Error> {
         let mut deadline = clock::deadline(START_TIMEOUT);

@@ -8,6 +8,7 @@
 //! | `tracker` | what the leader knows about each agent; waiting for updates |
 //! | `queries` | reports on demand |
 //! | `jobs` | work for keepers |
+//! | `stops` | containers that a keeper stops for a copy |
 //! | `socket_links` | connections from the scoped sockets of containers |
 //!
 //! **Invariant**: a slow node delays no other node's configuration.
@@ -16,7 +17,7 @@ pub(crate) mod jobs;
 mod planning;
 pub(crate) mod queries;
 pub(crate) mod socket_links;
-mod stops;
+pub(crate) mod stops;
 mod sync;
 pub(crate) mod tracker;
 mod wakeups;

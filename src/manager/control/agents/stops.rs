@@ -10,6 +10,8 @@ use flotilla_protocol::keeper::Job;
 use flotilla_state::Command;
 use futures_util::future::BoxFuture;
 
+use super::Agents;
+use super::jobs::KeeperJob;
 use crate::engine_calls::stop;
 use crate::leader::term::Term;
 use crate::{Core, Error};
@@ -17,101 +19,102 @@ use crate::{Core, Error};
 /// How often a container is stopped again, because the keeper started it before it got the job.
 const ATTEMPTS: usize = 3;
 
-impl Core {
-    /// Ensures that no copy starts a container that was just stopped. Waits for a copy in progress.
+impl Agents {
+    /// Ensures that no copy starts a container that a client has just stopped.
     pub async fn keep_stopped(&self, host: &Host, id: ContainerId) -> Result<(), Error> {
-        match self.view(|view| is_stopped_for_copies(view, id)) {
-            true => self.stop_for_good(host, id).await,
-            false => Ok(()),
-        }
+        keep_stopped(&self.core, host, id).await
     }
+}
 
-    fn stop_for_good<'a>(
-        &'a self,
-        host: &'a Host,
-        id: ContainerId,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let term = self.term();
-            for _ in 0..ATTEMPTS {
-                let job = Job::KeepStopped(id.to_string());
-                self.run_on_keeper(&term, host.info.id, job).await?;
-                host.refresh(id).await;
-                if !self
-                    .fleet
-                    .inventory
-                    .get(&id)
-                    .is_some_and(|it| it.state.is_up())
-                {
-                    return Ok(());
-                }
-                stop(host, id).await;
-            }
-            Err(Error::Conflict("it keeps being started again".to_owned()))
-        })
+/// Ensures that no copy starts a container that was just stopped. Waits for a copy in progress.
+pub(crate) async fn keep_stopped(core: &Core, host: &Host, id: ContainerId) -> Result<(), Error> {
+    match core.view(|view| is_stopped_for_copies(view, id)) {
+        true => stop_for_good(core, host, id).await,
+        false => Ok(()),
     }
+}
 
-    /// Waits for a copy that may have stopped a container. Its keeper then starts the container again.
-    pub(crate) async fn until_copied(&self, term: &Term, host: &Host, id: ContainerId) {
-        if self.view(|view| is_stopped_for_copies(view, id)) {
-            let job = Job::Settle(BTreeSet::new());
-            // A broken keeper must not keep a container from restarting.
-            self.log_failure(self.run_on_keeper(term, host.info.id, job).await);
-        }
-    }
-
-    /// Prepares a move of protected volumes. Afterwards the inventory shows which of their containers should run. Fails
-    /// if a volume's directory was replaced, because the move would make the replacement its only data.
-    pub(crate) async fn settle_volumes(
-        &self,
-        host: &Host,
-        volumes: BTreeSet<String>,
-    ) -> Result<(), Error> {
-        let node = host.info.id;
-        let has_backup = |name: &String| {
-            (self.cluster().volume(name)).is_some_and(|it| it.protection.backed_up.is_some())
-        };
-        if volumes.is_empty()
-            || !(self.view(|view| has_keeper(view, node)) || volumes.iter().any(has_backup))
-        {
-            return Ok(());
-        }
-        let term = self.term();
-        let job = self.start_on_keeper(&term, node, Job::Settle(volumes.clone()))?;
-        job.outcome().await?;
-        for name in &volumes {
-            self.record_backup_directory(&term, name).await?;
-        }
-        let users: BTreeSet<_> = self.view(|view| {
-            let users = volumes
-                .iter()
-                .flat_map(|it| view.inventory.mounting(&node, it));
-            users
-                .map(|it| it.id)
-                .filter(|it| is_stopped_for_copies(view, *it))
-                .collect()
-        });
-        for id in users {
+fn stop_for_good<'a>(
+    core: &'a Core,
+    host: &'a Host,
+    id: ContainerId,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let term = core.term();
+        for _ in 0..ATTEMPTS {
+            let job = Job::KeepStopped(id.to_string());
+            KeeperJob::run(core, &term, host.info.id, job).await?;
             host.refresh(id).await;
+            let container = core.fleet.inventory.get(&id);
+            if !container.is_some_and(|it| it.state.is_up()) {
+                return Ok(());
+            }
+            stop(host, id).await;
         }
-        Ok(())
-    }
+        Err(Error::Conflict("it keeps being started again".to_owned()))
+    })
+}
 
-    /// Commits the directory that a keeper has reported with the result of a job, before the volume or the keeper leaves.
-    pub(crate) async fn record_backup_directory(
-        &self,
-        term: &Term,
-        name: &str,
-    ) -> Result<(), Error> {
-        let step = self.view(|view| {
-            let volume = view.cluster.volume(name)?;
-            backup_directory_step(&term.agents.keeper_statuses(view), volume)
-        });
-        let (name, Some(step)) = (name.to_owned(), step) else {
-            return Ok(());
-        };
-        self.commit_in(term, Command::ProtectVolume { name, step })
-            .await
-            .map(drop)
+/// Waits for a copy that may have stopped a container. Its keeper then starts the container again.
+pub(crate) async fn until_copied(core: &Core, term: &Term, host: &Host, id: ContainerId) {
+    if core.view(|view| is_stopped_for_copies(view, id)) {
+        let job = Job::Settle(BTreeSet::new());
+        // A broken keeper must not keep a container from restarting.
+        core.log_failure(KeeperJob::run(core, term, host.info.id, job).await);
     }
+}
+
+/// Prepares a move of protected volumes. Afterwards the inventory shows which of their containers should run. Fails
+/// if a volume's directory was replaced, because the move would make the replacement its only data.
+pub(crate) async fn settle_volumes(
+    core: &Core,
+    host: &Host,
+    volumes: BTreeSet<String>,
+) -> Result<(), Error> {
+    let node = host.info.id;
+    let has_backup = |name: &String| {
+        (core.cluster().volume(name)).is_some_and(|it| it.protection.backed_up.is_some())
+    };
+    if volumes.is_empty()
+        || !(core.view(|view| has_keeper(view, node)) || volumes.iter().any(has_backup))
+    {
+        return Ok(());
+    }
+    let term = core.term();
+    let job = KeeperJob::start(core, &term, node, Job::Settle(volumes.clone()))?;
+    job.outcome().await?;
+    for name in &volumes {
+        record_backup_directory(core, &term, name).await?;
+    }
+    let users: BTreeSet<_> = core.view(|view| {
+        let users = volumes
+            .iter()
+            .flat_map(|it| view.inventory.mounting(&node, it));
+        users
+            .map(|it| it.id)
+            .filter(|it| is_stopped_for_copies(view, *it))
+            .collect()
+    });
+    for id in users {
+        host.refresh(id).await;
+    }
+    Ok(())
+}
+
+/// Commits the directory that a keeper has reported with the result of a job, before the volume or the keeper leaves.
+pub(crate) async fn record_backup_directory(
+    core: &Core,
+    term: &Term,
+    name: &str,
+) -> Result<(), Error> {
+    let step = core.view(|view| {
+        let volume = view.cluster.volume(name)?;
+        backup_directory_step(&term.agents.keeper_statuses(view), volume)
+    });
+    let (name, Some(step)) = (name.to_owned(), step) else {
+        return Ok(());
+    };
+    core.commit_in(term, Command::ProtectVolume { name, step })
+        .await
+        .map(drop)
 }

@@ -31,7 +31,7 @@ use self::load::Meter;
 use crate::background::Periodic;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Core, Error, InProgress, LocalIngress, Services};
+use crate::{Core, Error, History, InProgress, LocalIngress, Services};
 
 pub use self::load::TRAFFIC_PATH;
 pub use crate::autoscaling::activation::WAKE_PATH;
@@ -48,6 +48,7 @@ pub(super) struct ScalingState {
 #[derive(Debug)]
 pub struct Autoscaler {
     core: Arc<Core>,
+    history: Arc<History>,
     services: Arc<Services>,
     ingress: Arc<dyn LocalIngress>,
     /// The traffic that the ingress agents have reported to this manager while it has led.
@@ -101,7 +102,7 @@ impl Periodic for Autoscaling<'_> {
                 let subject = Subject::Service(recommendation.service.name.clone());
                 let entry = Entry::new(clock::now(), Kind::Scaling, &news);
                 autoscaler
-                    .core
+                    .history
                     .record(entry.because(&recommendation.reason()).about([subject]));
             }
         }
@@ -114,11 +115,13 @@ impl Periodic for Autoscaling<'_> {
 impl Autoscaler {
     pub(crate) fn new(
         core: &Arc<Core>,
+        history: &Arc<History>,
         services: &Arc<Services>,
         ingress: &Arc<dyn LocalIngress>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
+            history: Arc::clone(history),
             services: Arc::clone(services),
             ingress: Arc::clone(ingress),
             node_traffic: Mutex::default(),

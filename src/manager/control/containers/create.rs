@@ -25,6 +25,7 @@ use flotilla_model::{
     BlobId, Caller, ContainerId, ContainerIngress, NodeId, NodeName, PortClaim, RequestId, Team,
 };
 use flotilla_planner::deploys::Placed;
+use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
 };
@@ -55,6 +56,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const PATHS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a create brings an image to a node on which something keeps removing it.
 const IMAGE_ATTEMPTS: u32 = 3;
+/// How long after a node has become ready a create waits for its first disk check. On a busy host that imports an
+/// image and runs a container for several seconds, and a container that is created before has no log limit for good.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval at which a starting manager checks for its first ready node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -164,7 +168,7 @@ impl Containers {
         input: &CreateInput<'_>,
         not_on: &BTreeSet<NodeId>,
     ) -> Result<Choice, Error> {
-        let image = self.core.image(&input.wanted.image);
+        let image = self.images.find(&input.wanted.image);
         let choice = self.core.with_random(|random| {
             self.core.schedule(|scheduler, view| {
                 scheduler.place(view, input, image.as_deref(), not_on, None, random)
@@ -184,7 +188,7 @@ impl Containers {
     ) -> Result<Reserved, Error> {
         let mut was_refused = false;
         loop {
-            let image = self.core.image(&input.wanted.image);
+            let image = self.images.find(&input.wanted.image);
             let reserved = term.log.decide(|cluster| {
                 // A re-elected manager may still be handling an earlier copy of the request. This error triggers a
                 // retry, which finds that copy's container.
@@ -209,7 +213,7 @@ impl Containers {
                 Err(Error::Unplaceable(why)) if !was_refused => {
                     was_refused = true;
                     if !self.core.flush_observations().await? {
-                        return Err(self.core.refuse(name, why));
+                        return Err(self.refuse(name, why));
                     }
                 }
                 Err(error @ Error::Refused(Refusal::OverQuota { .. })) if !was_refused => {
@@ -218,10 +222,23 @@ impl Containers {
                         return Err(error);
                     }
                 }
-                Err(Error::Unplaceable(why)) => return Err(self.core.refuse(name, why)),
+                Err(Error::Unplaceable(why)) => return Err(self.refuse(name, why)),
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Records that no node fits a new container, and returns the error. A missing image is not recorded: the client
+    /// pulls it and retries.
+    pub(super) fn refuse(&self, name: &str, why: Unplaceable) -> Error {
+        if !matches!(why, Unplaceable::NoImage { .. }) {
+            self.core.metrics.refused(&why);
+            let entry = Entry::new(clock::now(), Kind::Failure, &format!("{name} was refused"));
+            let subject = Subject::Container(name.to_owned());
+            self.history
+                .record(entry.because(&why.to_string()).about([subject]));
+        }
+        why.into()
     }
 
     /// Returns the reservation to commit, and the choice behind it.
@@ -324,7 +341,7 @@ impl Containers {
         let mounted = input.wanted.mounted_images.iter();
         for image in std::iter::once(&input.wanted.image).chain(mounted) {
             pinned_tags.push(self.images.pin_tag(host.info.id, image));
-            if self.core.image(image).is_some() {
+            if self.images.find(image).is_some() {
                 present.push(&**image);
             }
             if self
@@ -365,7 +382,7 @@ impl Containers {
             .networks
             .default_dns_options(host, choice.joins.ids())
             .await?;
-        self.core.until_log_options_known(host.info.id).await;
+        self.until_log_options_known(host.info.id).await;
         let prepared = Prepared {
             name,
             request,
@@ -558,6 +575,22 @@ impl Containers {
         // Polled, because the condition reads all nodes, and they all change at startup.
         let synced = poll_until(POLL_INTERVAL, || !self.is_just_starting());
         let _ = tokio::time::timeout(SYNC_TIMEOUT, synced).await;
+    }
+
+    /// Waits for the first check of a node that has just joined, which shows whether its containers need a log limit.
+    async fn until_log_options_known(&self, node: NodeId) {
+        let cluster = self.core.cluster();
+        let settings = &cluster.policy().monitoring;
+        let is_awaited = settings.log_max_size.is_some()
+            && settings.disk_check_interval.is_some()
+            && cluster.disks(node).is_none()
+            && self.core.monitoring_term().is_some();
+        if let Some(node) = cluster.node(node).filter(|_| is_awaited) {
+            let waited = clock::now().duration_since(node.since).unsigned_abs();
+            let checked = self.core.until_state(|now| now.disks(node.id).is_some());
+            let timeout = FIRST_CHECK_TIMEOUT.saturating_sub(waited);
+            let _ = Box::pin(tokio::time::timeout(timeout, checked)).await;
+        }
     }
 
     fn is_just_starting(&self) -> bool {

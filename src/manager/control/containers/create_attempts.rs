@@ -85,7 +85,7 @@ impl<'a> CreateAttempts<'a> {
             let gone = "the chosen node has just left the cluster: try again";
             return Err(Error::Conflict(gone.to_owned()));
         };
-        let image = containers.core.image(&input.wanted.image);
+        let image = containers.images.find(&input.wanted.image);
         self.prefetch_for_replicas();
         let creating = async {
             containers.until_name_released(&host, &name, None).await?;

@@ -12,6 +12,7 @@ pub(crate) mod links;
 pub(crate) mod name_conflicts;
 pub(crate) mod name_generator;
 pub(crate) mod ports;
+mod queries;
 mod queue;
 mod restarts;
 mod resumed_create;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 
 use flotilla_runtime::KeyedLock;
 
-use crate::{Cleanup, Core, Files, Images, LocalIngress, Networks, Nodes, Volumes};
+use crate::{Cleanup, Core, Files, History, Images, LocalIngress, Networks, Nodes, Volumes};
 
 /// Creates containers and records changes to them.
 #[derive(Debug)]
@@ -36,6 +37,7 @@ pub struct Containers {
     core: Arc<Core>,
     nodes: Arc<Nodes>,
     images: Arc<Images>,
+    history: Arc<History>,
     cleanup: Arc<Cleanup>,
     networks: Arc<Networks>,
     volumes: Arc<Volumes>,
@@ -51,6 +53,7 @@ impl Containers {
         core: &Arc<Core>,
         nodes: &Arc<Nodes>,
         images: &Arc<Images>,
+        history: &Arc<History>,
         cleanup: &Arc<Cleanup>,
         networks: &Arc<Networks>,
         volumes: &Arc<Volumes>,
@@ -61,6 +64,7 @@ impl Containers {
             core: Arc::clone(core),
             nodes: Arc::clone(nodes),
             images: Arc::clone(images),
+            history: Arc::clone(history),
             cleanup: Arc::clone(cleanup),
             networks: Arc::clone(networks),
             volumes: Arc::clone(volumes),

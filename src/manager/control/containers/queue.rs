@@ -51,7 +51,7 @@ impl Containers {
         let outcome = match admission {
             Err(error) => Err(error),
             // The client pulls the image now, and not after it has waited.
-            Ok(Admission::Wait) if self.core.image(&input.wanted.image).is_none() => {
+            Ok(Admission::Wait) if self.images.find(&input.wanted.image).is_none() => {
                 Err(Unplaceable::no_image(&input.wanted.image).into())
             }
             Ok(Admission::Wait) if may_wait => return Err(Error::Queued),
@@ -126,7 +126,7 @@ impl Containers {
         {
             return Ok(Admission::Bypass);
         }
-        let image = self.core.image(&input.wanted.image);
+        let image = self.images.find(&input.wanted.image);
         let mut queue = term.containers.queue.lock();
         Ok(self.core.with_random(|random| {
             self.core.schedule(|scheduler, view| {
@@ -155,7 +155,7 @@ impl Containers {
                 age(ticket.limit.as_secs() as i64)
             ),
         };
-        self.core.refuse(
+        self.refuse(
             input.name.as_deref().unwrap_or("a container"),
             Unplaceable::Conflict(why),
         )

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 
 use super::Containers;
 use super::links::create_links;
-use crate::{Core, Error};
+use crate::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for a node's socket agent, whose image may have to be sent first.
@@ -24,18 +24,16 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(50);
 /// Timeout for reading the image, and for writing the links.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Core {
+impl Containers {
     /// Waits until the scoped socket of a placement accepts connections, if it has one.
     pub(crate) async fn until_socket_listens(
         &self,
         host: &Host,
         request: RequestId,
     ) -> Result<(), Error> {
-        let Some(scope) = self
-            .cluster()
-            .placement(request)
-            .and_then(|it| it.socket_scope())
-        else {
+        let core = &self.core;
+        let placement = core.cluster().placement(request).cloned();
+        let Some(scope) = placement.and_then(|it| it.socket_scope()) else {
             return Ok(());
         };
         let fail = |why: String| {
@@ -44,17 +42,17 @@ impl Core {
                 "the container's Docker socket cannot be served on node {node}: {why}"
             ))
         };
-        self.view(|view| program_image(view, &host.observed(), Program::Agents).map(drop))
+        core.view(|view| program_image(view, &host.observed(), Program::Agents).map(drop))
             .map_err(|missing| fail(missing.to_string()))?;
-        let term = self.term();
+        let term = core.term();
         let scope = scope.name();
         let deadline = clock::deadline(AGENT_TIMEOUT);
         loop {
             term.ensure_current()?;
             host.ready()?;
-            match self.view(|view| term.agents.check_socket(view, host.info.id, &scope)) {
+            match core.view(|view| term.agents.check_socket(view, host.info.id, &scope)) {
                 Ok(()) => return Ok(()),
-                Err(_) if self.cluster().placement(request).is_none() => {
+                Err(_) if core.cluster().placement(request).is_none() => {
                     return Err(fail("the container was removed".to_owned()));
                 }
                 Err(why) if deadline <= clock::instant() => {
@@ -64,9 +62,7 @@ impl Core {
             }
         }
     }
-}
 
-impl Containers {
     /// Returns an engine's create body with the container's scoped socket, if it has one.
     pub(super) async fn with_scoped_socket(
         &self,
@@ -76,7 +72,7 @@ impl Containers {
         image: &str,
         body: &[u8],
     ) -> Result<Option<Vec<u8>>, Error> {
-        self.core.until_socket_listens(host, request).await?;
+        self.until_socket_listens(host, request).await?;
         let cluster = self.core.cluster();
         let id = self.core.cluster_id().to_string();
         // If the image is missing, the create reports that.
@@ -102,9 +98,7 @@ impl Containers {
         id: ContainerId,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.core
-                .until_socket_listens(host, placement.request)
-                .await?;
+            self.until_socket_listens(host, placement.request).await?;
             Ok(self.link_scoped_socket(host, placement, id).await?)
         })
     }
@@ -116,14 +110,9 @@ impl Containers {
         placement: &Placement,
         id: ContainerId,
     ) -> Result<(), flotilla_engine::Error> {
-        if placement.if_lost.socket.is_none()
-            || self
-                .core
-                .fleet
-                .inventory
-                .get(&id)
-                .is_some_and(|it| it.state.is_up())
-        {
+        let inventory = &self.core.fleet.inventory;
+        let is_up = || inventory.get(&id).is_some_and(|it| it.state.is_up());
+        if placement.if_lost.socket.is_none() || is_up() {
             return Ok(());
         }
         let linking = async {

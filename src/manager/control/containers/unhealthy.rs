@@ -11,6 +11,7 @@ use flotilla_planner::reconcile::unhealthy_restart_delay;
 use flotilla_state::{Command, RestartStep};
 
 use super::Containers;
+use crate::agents::stops::until_copied;
 use crate::engine_calls::STOP_TIMEOUT;
 use crate::job_error::JobError;
 use crate::leader::term::Term;
@@ -23,7 +24,7 @@ impl Containers {
         host: &Arc<Host>,
         id: ContainerId,
     ) -> Result<(), JobError> {
-        self.core.until_copied(term, host, id).await;
+        until_copied(&self.core, term, host, id).await;
         // It may have recovered or stopped, and the event may have been lost.
         host.change(id).await.finish(None).await;
         let Some(placement) = term.log.expected().placement_of(id).cloned() else {

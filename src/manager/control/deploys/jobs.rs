@@ -72,7 +72,7 @@ impl Deploys {
                 }
                 (DeployJob::Remove, Some(member)) if member.is_retired() => {
                     self.stop(term, host, placement, &container).await?;
-                    self.core.keep_replaced_log(&container).await;
+                    self.history.keep_replaced_log(&container).await;
                     self.cleanup.remove_container(host, id, true).await?;
                     self.core.commit(Command::Remove { request }).await?;
                     Ok(())

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use flotilla_model::RequestId;
 use flotilla_state::{Command, DeployStep, Refusal};
 
-use crate::{Cleanup, Core, Error, Rescheduler, Services};
+use crate::{Cleanup, Core, Error, History, Rescheduler, Services};
 
 /// Replaces the containers of Compose services.
 #[derive(Debug)]
 pub struct Deploys {
     core: Arc<Core>,
+    history: Arc<History>,
     cleanup: Arc<Cleanup>,
     services: Arc<Services>,
     rescheduler: Arc<Rescheduler>,
@@ -24,12 +25,14 @@ pub struct Deploys {
 impl Deploys {
     pub(crate) fn new(
         core: &Arc<Core>,
+        history: &Arc<History>,
         cleanup: &Arc<Cleanup>,
         services: &Arc<Services>,
         rescheduler: &Arc<Rescheduler>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
+            history: Arc::clone(history),
             cleanup: Arc::clone(cleanup),
             services: Arc::clone(services),
             rescheduler: Arc::clone(rescheduler),

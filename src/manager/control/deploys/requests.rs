@@ -12,6 +12,7 @@ use flotilla_state::{Command, DeployStep};
 
 use super::Deploys;
 use crate::Error;
+use crate::agents::stops::keep_stopped;
 use crate::engine_calls::STOP_TIMEOUT;
 use crate::leader::barriers::keys_of;
 
@@ -97,7 +98,7 @@ impl Deploys {
                 .host(&placement.node)
                 .zip(placement.container)
             {
-                self.core.keep_stopped(&host, id).await?;
+                keep_stopped(&self.core, &host, id).await?;
             }
         }
         Ok(())

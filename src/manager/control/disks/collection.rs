@@ -146,7 +146,7 @@ impl Disks {
         let specs = spec_images(&self.core.cluster());
         let collection = Collection {
             specs: &specs,
-            notes: &self.core.image_notes.lock(),
+            notes: &self.images.notes.lock(),
             min_age: run.min_age,
             removed: &run.removed,
         };
@@ -237,7 +237,7 @@ impl Disks {
             "garbage collection: it took {}, and nothing needs it",
             Memory(image.size)
         );
-        self.core
+        self.history
             .record(entry.because(&why).about([Subject::Node(node.clone())]));
         Ok(None)
     }

@@ -17,7 +17,7 @@ use flotilla_state::monitoring::MonitoringStep;
 use parking_lot::Mutex;
 
 use crate::background::{Attempt, Concurrent, WorkAttempts};
-use crate::{Core, Error, Images, Leadership};
+use crate::{Core, Error, History, Images, Leadership};
 
 /// The interval at which the leader looks for nodes whose check is due.
 const SCHEDULING_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,6 +32,7 @@ const NOTE_LIFETIME: Duration = Duration::from_mins(10);
 pub struct Disks {
     core: Arc<Core>,
     images: Arc<Images>,
+    history: Arc<History>,
     /// Held during a collection, so that two nodes never count each other's copies.
     collecting: tokio::sync::Mutex<()>,
     /// The digests that registries did not confirm, each with the time of the next attempt.
@@ -129,19 +130,20 @@ impl DiskChecks<'_> {
             return;
         }
         *next_expiry = clock::deadline(NOTE_LIFETIME);
-        let core = &self.disks.core;
         let before = clock::now().checked_sub(NOTE_LIFETIME + interval * 2);
-        core.image_notes.lock().expire(before.unwrap_or_default());
+        let Disks { core, images, .. } = self.disks;
+        images.notes.lock().expire(before.unwrap_or_default());
         let hosts = core.fleet.hosts();
         self.last.lock().retain(|node, _| hosts.contains_key(node));
     }
 }
 
 impl Disks {
-    pub(crate) fn new(core: &Arc<Core>, images: &Arc<Images>) -> Arc<Self> {
+    pub(crate) fn new(core: &Arc<Core>, images: &Arc<Images>, history: &Arc<History>) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
             images: Arc::clone(images),
+            history: Arc::clone(history),
             collecting: tokio::sync::Mutex::default(),
             unconfirmed: Mutex::default(),
             pruned: Mutex::default(),
@@ -174,7 +176,7 @@ impl Disks {
     async fn update_records(&self, term: &Leadership, host: &Host) -> Result<(), Error> {
         let node = host.info.id;
         let changed = {
-            let notes = self.core.image_notes.lock();
+            let notes = self.images.notes.lock();
             self.core.view(|view| {
                 let seen = view
                     .inventory

@@ -199,7 +199,7 @@ impl Images {
         let local = host.images().named(tag).map(|image| image.id.clone());
         // The order matters: the tag's image is read before the running creates. A create that starts later uses the
         // tag's new image.
-        let resolved = self.core.image(tag);
+        let resolved = self.find(tag);
         let resolved = resolved.as_ref().map_or(&[][..], |image| &image.ids);
         let is_pinned = self.tag_locks.pinned.contains(&(*node, tag.clone()));
         match step(former, local.as_deref(), resolved, is_pinned) {

@@ -22,7 +22,7 @@ impl Images {
         reference: &str,
         nodes: &BTreeSet<NodeId>,
     ) {
-        let Some(image) = self.core.image(reference) else {
+        let Some(image) = self.find(reference) else {
             return;
         };
         let mut hosts = Vec::from_iter(nodes.iter().filter_map(|node| self.core.fleet.host(node)));

@@ -42,7 +42,7 @@ impl Periodic for Replication<'_> {
 
 impl Images {
     async fn copy_if_needed(self: &Arc<Self>, name: &str) -> Result<(), Error> {
-        let Some(image) = self.core.image(name) else {
+        let Some(image) = self.find(name) else {
             return Ok(());
         };
         let holder = self

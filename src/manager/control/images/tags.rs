@@ -54,10 +54,9 @@ impl Images {
         requested: &str,
         host: &Host,
     ) -> Result<(), Error> {
-        let (Some(image), Some(wanted)) = (
-            self.core.image(reference),
-            Platform::parse_requested(requested),
-        ) else {
+        let (Some(image), Some(wanted)) =
+            (self.find(reference), Platform::parse_requested(requested))
+        else {
             return Ok(());
         };
         if image.id_on(&host.images()).is_some() {
@@ -76,7 +75,7 @@ impl Images {
 
     /// Returns the ports that an image exposes, such as `80/tcp`. Empty if no node responds in time.
     pub async fn exposed_by(&self, reference: &str) -> Vec<String> {
-        let Some(image) = self.core.image(reference) else {
+        let Some(image) = self.find(reference) else {
             return Vec::new();
         };
         let Some(reply) = self.inspect_image(&image).await else {
@@ -94,10 +93,7 @@ impl Images {
 
     /// Points a tag at an image. `tag` may be any reference that a client wrote; one that is not a tag is ignored.
     pub async fn point_tag(&self, tag: &str, image: &str, caller: &Caller) -> Result<(), Error> {
-        self.core
-            .image_notes
-            .lock()
-            .note_tagged(image, clock::now());
+        self.notes.lock().note_tagged(image, clock::now());
         let Some(tag) = tag_name(tag) else {
             return Ok(());
         };
@@ -219,14 +215,11 @@ impl Images {
         caller: &Caller,
     ) -> Result<Option<String>, Error> {
         // If no node has the image, the engine refuses the create with its own message.
-        let Some(image) = self.core.image(reference) else {
+        let Some(image) = self.find(reference) else {
             return Ok(None);
         };
         let now = clock::now();
-        self.core
-            .image_notes
-            .lock()
-            .note_use(host.info.id, &image.ids, now);
+        self.notes.lock().note_use(host.info.id, &image.ids, now);
         if image.resolves_on(&host.images(), reference) {
             return Ok(None);
         }
@@ -271,7 +264,7 @@ impl Images {
         let name = reference
             .split_once('@')
             .filter(|_| holders.iter().all(|it| differ(it, host)));
-        let tagged = name.and_then(|(name, _)| self.core.image(name));
+        let tagged = name.and_then(|(name, _)| self.find(name));
         let tagged = tagged.filter(|it| it.ids.contains(&image.id));
         if let Some((tagged, tag)) = tagged.as_ref().and_then(|it| Some((it, it.tag.as_ref()?))) {
             if self.may_be_on_unreachable_node(tag, tagged) {
@@ -288,7 +281,7 @@ impl Images {
             .tag_before(tag)
             .is_none_or(|it| !image.ids.contains(&it.image))
         {
-            let mut notes = self.core.image_notes.lock();
+            let mut notes = self.notes.lock();
             let now = clock::now();
             for node in &image.holders {
                 image
@@ -310,7 +303,7 @@ impl Images {
     ) -> Result<(), Error> {
         host.reread(ListKind::Images).await;
         if host.images().find(local).is_some()
-            || self.core.image(reference).is_none()
+            || self.find(reference).is_none()
             || has_image(host, local).await
         {
             return Ok(());
@@ -352,9 +345,7 @@ impl Images {
             return false;
         };
         host.reread(ListKind::Images).await;
-        self.core
-            .image(tag)
-            .is_some_and(|now| !now.ids.contains(&used))
+        self.find(tag).is_some_and(|now| !now.ids.contains(&used))
     }
 
     /// Points a tag at an image on the node.

@@ -192,7 +192,7 @@ impl Images {
 
     /// Describes this manager's transfers of an image, if it has any.
     pub fn transfer_progress(&self, reference: &str) -> Option<String> {
-        let image = self.core.image(reference)?;
+        let image = self.find(reference)?;
         let all = self.transfers.in_progress.iter();
         let own = all.filter(|transfer| transfer.key().1 == image.id);
         let sent: Vec<_> = own.map(|it| it.sent.load(Ordering::Relaxed)).collect();
@@ -200,8 +200,7 @@ impl Images {
     }
 
     async fn run_transfer(&self, image: &Image, host: &Arc<Host>, sent: &AtomicU64) -> Outcome {
-        self.core
-            .image_notes
+        self.notes
             .lock()
             .note_use(host.info.id, &image.ids, clock::now());
         let semaphores = self.transfers.semaphores(host.info.id);

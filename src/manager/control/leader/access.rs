@@ -1,4 +1,4 @@
-//! Commits the changes of teams, users, dashboard sessions and audit marks.
+//! Commits the changes of teams, users, join tokens, dashboard sessions and audit marks.
 
 use flotilla_model::{Caller, Digest, RequestId, User};
 use flotilla_runtime::clock;
@@ -20,6 +20,12 @@ impl Core {
     /// Adds, changes or removes a user.
     pub fn set_user(&self, user: User, caller: Caller) -> Committing<'_> {
         self.commit_access(Command::SetUser { user }, caller)
+    }
+
+    /// Invalidates all previously issued join tokens.
+    pub fn rotate_join_token(&self, caller: Caller) -> Committing<'_> {
+        let generation = self.cluster().join_generation() + 1;
+        self.commit_access(Command::RotateJoinToken { generation }, caller)
     }
 
     /// Ends a dashboard session on all managers.

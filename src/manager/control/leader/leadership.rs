@@ -13,7 +13,7 @@ use crate::{Error, Leader};
 
 /// The term in which the handling of a request began.
 #[derive(Debug)]
-pub struct Leadership(pub(super) Arc<Term>);
+pub struct Leadership(pub(crate) Arc<Term>);
 
 impl Leadership {
     /// Returns when the term began, which also identifies it.

@@ -6,17 +6,13 @@ pub(crate) mod barriers;
 mod certificates;
 mod clock_changes;
 mod expected_state;
-mod failed_tasks;
-mod history;
 pub(crate) mod in_progress;
-mod join_tokens;
 pub(crate) mod leader_time;
 pub(crate) mod leadership;
 pub(crate) mod log;
 mod monitoring;
 pub(crate) mod passes;
 pub(crate) mod peers;
-mod queries;
 pub(crate) mod shared_reads;
 pub(crate) mod term;
 mod work_queue;
@@ -28,9 +24,8 @@ use arc_swap::ArcSwap;
 use flotilla_engine::{Classifier, Fleet};
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Caller, ClusterId, ManagerId, NodeId, Policy, RequestId};
-use flotilla_planner::disks::records::ImageNotes;
 use flotilla_planner::scheduler::{Random, Scheduler};
-use flotilla_planner::view::{Image, Settings, TagCache, View};
+use flotilla_planner::view::{Settings, View};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_state::{Change, Cluster, Command, DeferredJob};
@@ -74,12 +69,8 @@ pub struct Core {
     pub(crate) seal: Arc<Seal>,
     pub(crate) settings: Settings,
     term: ArcSwap<Term>,
-    tags: Mutex<TagCache>,
-    history: Mutex<history::Unstored>,
-    /// What has happened to images since the last disk checks.
-    pub(crate) image_notes: Mutex<ImageNotes>,
     /// Set once the tasks that check disks and store the history are started.
-    is_monitoring: AtomicBool,
+    pub(crate) is_monitoring: AtomicBool,
     /// Host ports that the scheduler must not allocate.
     pub(crate) foreign_ports: Arc<dyn ForeignPorts>,
     pub(crate) tasks: Tasks,
@@ -111,9 +102,6 @@ impl Core {
             others: peers::Peers::new(log.managers),
             seal: log.seal,
             settings: settings.clone(),
-            tags: Mutex::default(),
-            history: Mutex::default(),
-            image_notes: Mutex::default(),
             is_monitoring: AtomicBool::new(false),
             foreign_ports,
             tasks,
@@ -253,12 +241,6 @@ impl Core {
             number: u64::from_le_bytes(clock::random_bytes()),
             is_port_avoided: &|protocol, number| self.foreign_ports.contains(protocol, number),
         })
-    }
-
-    /// Resolves an image reference. Returns `None` if no node that is up has the image.
-    pub fn image(&self, reference: &str) -> Option<Arc<Image>> {
-        let mut tags = self.tags.lock();
-        self.view(|view| tags.image(view, reference))
     }
 
     /// Returns the differences between the scheduler's cache and a rebuilt one. Any difference is a bug.

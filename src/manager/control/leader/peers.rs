@@ -156,9 +156,17 @@ impl Core {
         }
     }
 
+    /// Records that the client of a Compose project looked up a network or volume that it may share with others.
+    pub fn record_lookup(&self, group: &str, shared: Shared) {
+        if let Leader::Other(leader) = self.leader() {
+            return self.forward_hint(leader, group, &shared);
+        }
+        self.schedule(|scheduler, view| scheduler.hints.record_lookup(view, group, shared));
+    }
+
     /// Sends a Compose project's placement hint to the leader in the background, ahead of the project's first
     /// container.
-    pub(super) fn forward_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
+    fn forward_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
         let Ok(hint) = serde_json::to_vec(&(group, shared)) else {
             return;
         };

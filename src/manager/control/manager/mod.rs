@@ -5,6 +5,7 @@ mod jobs;
 mod reconciler;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_planner::requests::nodes::admission::Member;
@@ -28,8 +29,8 @@ use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::rescheduling::rebalance::AutoRebalance;
 use crate::rescheduling::volume_moves::collection::HelperCollection;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Deploys, Disks, Images, LocalIngress, Networks, Nodes,
-    Projects, Protector, Rescheduler, Services, StateSource, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Deploys, Disks, History, Images, LocalIngress, Networks,
+    Nodes, Projects, Protector, Rescheduler, Services, StateSource, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.
@@ -43,6 +44,8 @@ pub struct Manager {
     pub nodes: Arc<Nodes>,
     /// Tracks tags and distributes images.
     pub images: Arc<Images>,
+    /// Records what happens in the cluster.
+    pub history: Arc<History>,
     /// Measures disks and collects unused images.
     pub disks: Arc<Disks>,
     /// Retires containers that were removed, replaced or superseded.
@@ -80,16 +83,17 @@ impl Manager {
     ) -> Arc<Self> {
         let nodes = Nodes::new(&core);
         let images = Images::new(&core);
-        let disks = Disks::new(&core, &images);
+        let history = History::new(&core, &images);
+        let disks = Disks::new(&core, &images, &history);
         let cleanup = Cleanup::new(&core);
         let networks = Networks::new(&core, &cleanup);
         let volumes = Volumes::new(&core, &cleanup);
         let files = Files::new(&core);
         let containers = Containers::new(
-            &core, &nodes, &images, &cleanup, &networks, &volumes, &files, ingress,
+            &core, &nodes, &images, &history, &cleanup, &networks, &volumes, &files, ingress,
         );
-        let services = Services::new(&core, &images, &volumes, &containers, ingress);
-        let autoscaler = Autoscaler::new(&core, &services, ingress);
+        let services = Services::new(&core, &images, &history, &volumes, &containers, ingress);
+        let autoscaler = Autoscaler::new(&core, &history, &services, ingress);
         let agents = Agents::new(&core, &autoscaler);
         let rescheduler = Rescheduler::new(
             &core,
@@ -101,14 +105,15 @@ impl Manager {
             &containers,
             &services,
         );
-        let deploys = Deploys::new(&core, &cleanup, &services, &rescheduler);
-        let projects = Projects::new(&core, &containers, &services, &autoscaler);
+        let deploys = Deploys::new(&core, &history, &cleanup, &services, &rescheduler);
+        let projects = Projects::new(&core, &history, &containers, &services, &autoscaler);
         let protector = Protector::new(&core, &volumes, &files, &rescheduler, state_source);
         Arc::new(Self {
             metrics: Arc::clone(&core.metrics),
             core,
             nodes,
             images,
+            history,
             disks,
             cleanup,
             networks,
@@ -123,6 +128,15 @@ impl Manager {
             projects,
             protector,
         })
+    }
+
+    /// Starts the tasks that store the history and check disks.
+    pub fn start_monitoring(&self) {
+        let tasks = &self.core.tasks;
+        self.core.is_monitoring.store(true, Ordering::Relaxed);
+        tasks.spawn_until_stopped(info_span!("history"), Arc::clone(&self.history).derive());
+        tasks.spawn_until_stopped(info_span!("history"), Arc::clone(&self.history).maintain());
+        tasks.spawn_until_stopped(info_span!("disks"), Arc::clone(&self.disks).maintain());
     }
 
     /// Begins a term of leadership. Ends the previous one.

@@ -19,8 +19,9 @@ use flotilla_state::projects::HistoryStep;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
-use super::{Projects, unreadable};
+use super::Projects;
 use crate::background::Periodic;
+use crate::history::unreadable;
 use crate::{Error, Leader};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -141,7 +142,7 @@ impl Projects {
 
     /// Returns the specs of a revision.
     pub async fn specs_of(&self, revision: &Revision) -> Result<SavedSpecs, Error> {
-        let data = self.core.history_data(revision.specs).await?;
+        let data = self.history.data(revision.specs).await?;
         serde_json::from_slice(&data).map_err(unreadable)
     }
 
@@ -390,6 +391,6 @@ impl Projects {
                 )),
             )
         };
-        self.core.commit_history(data, step).await
+        self.history.commit_with_data(data, step).await
     }
 }

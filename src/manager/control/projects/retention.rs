@@ -1,19 +1,12 @@
-//! Keeps the logs of replaced containers, and removes logs and histories that have expired.
+//! Removes the kept logs and the histories that have expired.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use flotilla_engine::Host;
-use flotilla_model::ContainerId;
-use flotilla_model::history::LogLine;
-use flotilla_model::inventory::Container;
-use flotilla_model::revision::{KeptLog, ProjectKey};
-use flotilla_planner::history::failed_tasks::{MAX_LINES, last_lines};
-use flotilla_planner::revisions::logs::log_owner;
+use flotilla_model::revision::ProjectKey;
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_state::projects::HistoryStep;
-use futures_util::future::BoxFuture;
 
 use crate::background::Periodic;
 use crate::{Core, Error};
@@ -22,81 +15,6 @@ const INTERVAL: Duration = Duration::from_mins(1);
 const LOG_LIFETIME: Duration = Duration::from_hours(24);
 /// How long the history of a removed project waits for its next `up`. CI jobs leave many that never get one.
 const REMOVED_LIFETIME: Duration = Duration::from_hours(1);
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
-
-impl Core {
-    /// Copies the end of the log of a container that a deploy is about to remove. A failure does not stop the removal.
-    pub fn keep_replaced_log<'a>(&'a self, container: &'a Container) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let owner = self.view(|view| log_owner(view, container));
-            let Some(((project, service), host)) = owner.zip(self.fleet.host(&container.host.id))
-            else {
-                return;
-            };
-            let text = read_log(&host, container.id).await.unwrap_or_else(|error| {
-                format!(
-                    "(the engine did not return the log: {:.500})\n",
-                    error.to_string()
-                )
-            });
-            let name = container.name();
-            let at = clock::now();
-            let step = |text| {
-                HistoryStep::KeepLog(Box::new(KeptLog {
-                    project,
-                    service,
-                    name,
-                    container: container.id,
-                    at,
-                    text,
-                }))
-            };
-            if !text.is_empty() {
-                self.log_failure(self.commit_history(text.as_bytes(), step).await);
-            }
-        })
-    }
-
-    /// Returns the end of the log of a project's replaced container, or `None` if the project has no such container.
-    pub async fn replaced_log(
-        &self,
-        project: &ProjectKey,
-        id: ContainerId,
-    ) -> Result<Option<String>, Error> {
-        let cluster = self.cluster();
-        if let Some(kept) = cluster
-            .kept_logs()
-            .find(|log| log.container == id && log.project == *project)
-        {
-            return Ok(Some(
-                String::from_utf8_lossy(&self.history_data(kept.text).await?).into_owned(),
-            ));
-        }
-        let container = self.fleet.inventory.get(&id).filter(|container| {
-            self.view(|view| log_owner(view, container))
-                .is_some_and(|(owner, _)| owner == *project)
-        });
-        match container.and_then(|container| self.fleet.host(&container.host.id)) {
-            Some(host) => Ok(Some(read_log(&host, id).await?)),
-            None => Ok(None),
-        }
-    }
-}
-
-/// Returns the last lines, each after its time.
-async fn read_log(host: &Host, id: ContainerId) -> Result<String, Error> {
-    let log = host
-        .within(READ_TIMEOUT, host.container_log(&id, MAX_LINES))
-        .await?;
-    let with_time = |line: &LogLine| {
-        format!(
-            "{} {}",
-            line.raw.split(' ').next().unwrap_or_default(),
-            line.text()
-        )
-    };
-    Ok(last_lines(&log).iter().map(with_time).collect())
-}
 
 /// The background task that removes what has expired.
 pub(super) struct Expiry<'a> {

@@ -20,6 +20,8 @@ use jiff::Timestamp;
 use super::repository::unexpected;
 use super::{Protector, primary_of, record};
 use crate::Error;
+use crate::agents::jobs::KeeperJob;
+use crate::agents::stops::record_backup_directory;
 use crate::leader::term::Term;
 
 /// The shortest interval at which scheduled backups include the cluster's state.
@@ -98,7 +100,7 @@ impl Protector {
         }
         let job = Job::Backup(repository.clone(), sources);
         // It keeps the keeper on the node for the later steps.
-        let backup = self.core.start_on_keeper(term, node, job)?;
+        let backup = KeeperJob::start(&self.core, term, node, job)?;
         let outcome = backup.outcome().await;
         drop(shared);
         if outcome.is_err() && !is_manual {
@@ -114,7 +116,7 @@ impl Protector {
             self.record_findings(term, volume, findings).await?;
             self.commit_step(term, volume, ProtectionStep::BackedUp(began))
                 .await?;
-            self.core.record_backup_directory(term, volume).await?;
+            record_backup_directory(&self.core, term, volume).await?;
         }
         let maintenance = self
             .maintain_repository(term, node, &repository, is_manual)
@@ -187,9 +189,13 @@ impl Protector {
         if !(snapshot.needs_trial || has_failed || volume.options().verify.is_some_and(is_due)) {
             return Ok(());
         }
-        self.core
-            .run_on_keeper(term, node, Job::Verify(repository.clone(), name.to_owned()))
-            .await?;
+        KeeperJob::run(
+            &self.core,
+            term,
+            node,
+            Job::Verify(repository.clone(), name.to_owned()),
+        )
+        .await?;
         self.check_current(repository)?;
         self.commit_step(term, name, ProtectionStep::Verified).await
     }
@@ -216,9 +222,7 @@ impl Protector {
             && let Ok(_exclusive) = term.protection.repository.try_write()
         {
             let pruned = async {
-                self.core
-                    .run_on_keeper(term, node, Job::Prune(repository.clone()))
-                    .await?;
+                KeeperJob::run(&self.core, term, node, Job::Prune(repository.clone())).await?;
                 self.step_repository(term, RepositoryStep::Pruned).await
             };
             pruned.await.map_err(MaintenanceError::Prune)?;
@@ -235,7 +239,7 @@ impl Protector {
         {
             let job = Job::PruneInPlace(repository.clone());
             // If the repository has another problem, the backup reports that.
-            if self.core.run_on_keeper(term, node, job).await.is_ok() {
+            if KeeperJob::run(&self.core, term, node, job).await.is_ok() {
                 *freed = Some(clock::now());
             }
         }
@@ -262,7 +266,7 @@ impl Protector {
         let volume = own_volume(&self.core.cluster_id().to_string());
         self.files.write_to_volume(&host, &volume, parts).await?;
         let job = Job::SaveState(repository.clone(), prefix, backups::state_retention());
-        self.core.run_on_keeper(term, node, job).await?;
+        KeeperJob::run(&self.core, term, node, job).await?;
         self.check_current(repository)?;
         self.step_repository(term, RepositoryStep::StateSaved).await
     }
@@ -279,7 +283,7 @@ impl Protector {
             request.volume.clone(),
             request.snapshot.clone(),
         );
-        let restored = self.core.start_on_keeper(term, target.node, job)?;
+        let restored = KeeperJob::start(&self.core, term, target.node, job)?;
         let Outcome::Restored(snapshot, labels) = restored.outcome().await? else {
             return Err(unexpected());
         };
@@ -316,9 +320,7 @@ impl Protector {
             self.commit_step(term, &target.name, ProtectionStep::BeginRestore)
                 .await?;
         }
-        self.core
-            .run_on_keeper(term, target.node, Job::Install(installation))
-            .await?;
+        KeeperJob::run(&self.core, term, target.node, Job::Install(installation)).await?;
         self.rescheduler
             .host_of(target.node)?
             .reread(ListKind::Volumes)

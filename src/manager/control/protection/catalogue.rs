@@ -11,6 +11,7 @@ use super::Protector;
 use super::backups::{describe, snapshots_in};
 use super::repository::unexpected;
 use crate::Error;
+use crate::agents::jobs::KeeperJob;
 
 impl Protector {
     /// Lists the snapshots of a volume, oldest first.
@@ -75,7 +76,7 @@ impl Protector {
         let repository = self.open_repository()?;
         let node = self.node_for(&repository.location)?;
         let term = self.core.term();
-        self.core.run_on_keeper(&term, node, job(repository)).await
+        KeeperJob::run(&self.core, &term, node, job(repository)).await
     }
 }
 

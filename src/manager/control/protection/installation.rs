@@ -6,6 +6,7 @@ use flotilla_state::protection::ProtectionStep;
 
 use super::{Protector, record};
 use crate::Error;
+use crate::agents::jobs::KeeperJob;
 use crate::leader::term::Term;
 
 impl Protector {
@@ -20,9 +21,7 @@ impl Protector {
             labels: volume.spec.labels.clone().unwrap_or_default(),
             content: Content::Copy(pairing),
         };
-        self.core
-            .run_on_keeper(term, node, Job::Install(installation))
-            .await?;
+        KeeperJob::run(&self.core, term, node, Job::Install(installation)).await?;
         self.rescheduler
             .host_of(node)?
             .reread(ListKind::Volumes)

@@ -14,6 +14,7 @@ use flotilla_state::protection::{self, RepositoryStep};
 
 use super::Protector;
 use crate::Error;
+use crate::agents::jobs::KeeperJob;
 use crate::leader::term::Term;
 
 const CONTEXT: &[u8] = b"backup repository";
@@ -59,10 +60,8 @@ impl Protector {
             false => Creation::Never,
         };
         let job = Job::Open(location.clone(), Secret(request.password.clone()), creation);
-        let Outcome::Opened { repository, is_new } = self
-            .core
-            .run_on_keeper(&term, self.node_for(&location)?, job)
-            .await?
+        let Outcome::Opened { repository, is_new } =
+            KeeperJob::run(&self.core, &term, self.node_for(&location)?, job).await?
         else {
             return Err(unexpected());
         };

@@ -26,6 +26,7 @@ use flotilla_state::{Command, RestartStep};
 
 use super::Rescheduler;
 use crate::Error;
+use crate::agents::stops::until_copied;
 use crate::containers::create_spec::{CreateSpec, SEVERAL_NETWORKS};
 use crate::containers::engine_create::created;
 use crate::engine_calls::stop;
@@ -332,7 +333,11 @@ impl Rescheduler {
         let Some(had) = &spec.image else {
             return Ok(None);
         };
-        if self.core.image(name).is_some_and(|it| it.ids.contains(had)) {
+        if self
+            .images
+            .find(name)
+            .is_some_and(|it| it.ids.contains(had))
+        {
             return Ok(None);
         }
         match self
@@ -466,7 +471,7 @@ impl Rescheduler {
             return Err(JobError::container(&placement.name, error));
         }
         self.containers.files.before_start(host, placement).await?;
-        self.core
+        self.containers
             .until_socket_listens(host, placement.request)
             .await?;
         self.containers
@@ -510,7 +515,7 @@ impl Rescheduler {
         id: ContainerId,
         run: u32,
     ) -> Result<(), JobError> {
-        self.core.until_copied(term, host, id).await;
+        until_copied(&self.core, term, host, id).await;
         let request = match term.log.expected().placement_of(id) {
             Some(placement) if placement.run == run => placement.request,
             _ => return Ok(()),

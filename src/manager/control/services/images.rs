@@ -45,7 +45,7 @@ impl Services {
                 .view(|view| services::image_of_tasks(view, reference))
                 .map(Arc::new)
         };
-        self.core.image(reference).or_else(of_tasks)
+        self.images.find(reference).or_else(of_tasks)
     }
 
     /// Ensures that a node has the image. The error says why none has it, as an engine would.

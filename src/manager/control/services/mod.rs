@@ -19,13 +19,14 @@ use flotilla_model::{ServiceId, TaskId};
 use flotilla_runtime::KeyedLock;
 use parking_lot::Mutex;
 
-use crate::{Containers, Core, Images, LocalIngress, Volumes};
+use crate::{Containers, Core, History, Images, LocalIngress, Volumes};
 
 /// Manages services, tasks, secrets and configs.
 #[derive(Debug)]
 pub struct Services {
     core: Arc<Core>,
     images: Arc<Images>,
+    history: Arc<History>,
     volumes: Arc<Volumes>,
     containers: Arc<Containers>,
     pulls: KeyedLock<String>,
@@ -49,6 +50,7 @@ impl Services {
     pub(crate) fn new(
         core: &Arc<Core>,
         images: &Arc<Images>,
+        history: &Arc<History>,
         volumes: &Arc<Volumes>,
         containers: &Arc<Containers>,
         ingress: &Arc<dyn LocalIngress>,
@@ -56,6 +58,7 @@ impl Services {
         Arc::new(Self {
             core: Arc::clone(core),
             images: Arc::clone(images),
+            history: Arc::clone(history),
             volumes: Arc::clone(volumes),
             containers: Arc::clone(containers),
             pulls: KeyedLock::default(),

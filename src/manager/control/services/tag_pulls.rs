@@ -102,7 +102,7 @@ impl Services {
     pub(super) async fn refresh_tag(self: &Arc<Self>, term: &Term, waiting: &Waiting) {
         let service = &waiting.service;
         let task = &waiting.task;
-        let Some(image) = self.core.image(&waiting.spec.task.container.image) else {
+        let Some(image) = self.images.find(&waiting.spec.task.container.image) else {
             return;
         };
         let Some(tag) = &image.tag else {

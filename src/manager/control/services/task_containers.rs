@@ -95,9 +95,9 @@ impl Services {
 
     /// Removes a task's container and its anonymous volumes.
     pub(crate) async fn remove_task(&self, host: &Host, id: ContainerId) -> Result<(), JobError> {
-        self.core.keep_log_of(id).await;
+        self.history.keep_log_of(id).await;
         if let Some(container) = self.core.fleet.inventory.get(&id) {
-            self.core.keep_replaced_log(&container).await;
+            self.history.keep_replaced_log(&container).await;
         }
         let removal = host.remove_container(&id, Removal::ForceWithVolumes);
         host.within(REMOVAL_TIMEOUT, removal).await?;

@@ -122,7 +122,8 @@ pub(super) async fn pull(
             .manager
             .view(|view| is_used_by_others(view, team, &tag))
     };
-    if proxy.manager.core.image(&reference).is_some() && tag_name(&reference).is_some_and(is_shared)
+    if proxy.manager.images.find(&reference).is_some()
+        && tag_name(&reference).is_some_and(is_shared)
     {
         let status = format!(
             "Status: {reference} is in the cluster, and stays as it is because others use it"

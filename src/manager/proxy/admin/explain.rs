@@ -45,7 +45,7 @@ pub(super) async fn explain(proxy: &Proxy, container: &str) -> Outcome {
         .as_ref()
         .is_none_or(|found| found.superseded.is_none());
     let decision = is_current
-        .then(|| proxy.manager.core.explain(container))
+        .then(|| proxy.manager.containers.explain(container))
         .flatten();
     let wait_reason = match &found {
         Some(found) if is_current => wait_reason(proxy, found).await,
@@ -94,7 +94,7 @@ fn explain_task(proxy: &Proxy, task: &Task) -> Outcome {
             format!("{}{cause}{paused}", shown.state.name()),
         )
     });
-    let Some(mut decision) = proxy.manager.core.explain(&name) else {
+    let Some(mut decision) = proxy.manager.containers.explain(&name) else {
         return Err(ApiError::not_found(format!(
             "no decision about {name} is known. Its state is {state}"
         )));

@@ -298,7 +298,7 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
         None => None,
     };
     let Some(create) = request.create else {
-        let plan = proxy.manager.core.plan(None, losing.as_ref());
+        let plan = proxy.manager.containers.plan(None, losing.as_ref());
         return reply::ok_json(&plan.map_err(from_manager)?);
     };
     let create = create.to_string();
@@ -308,13 +308,15 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     correct_labels(&mut body, None)?;
     let mut body = body.apply(&mut corrected)?;
     let create = read_create(proxy, None, &mut body, ApiVersion::MAX).await?;
-    let core = &proxy.manager.core;
+    let manager = &proxy.manager;
     let id = RequestId::from_bytes(clock::random_bytes());
     let input = CreateInput {
         query: query.clone(),
-        ..create.input(core.as_caller(), id)
+        ..create.input(manager.core.as_caller(), id)
     };
-    let plan = core.plan(Some((&input, count)), losing.as_ref());
+    let plan = manager
+        .containers
+        .plan(Some((&input, count)), losing.as_ref());
     reply::ok_json(&plan.map_err(from_manager)?)
 }
 

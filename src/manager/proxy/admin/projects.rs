@@ -62,7 +62,7 @@ pub(super) async fn perform(
             let project = find(proxy, name, &caller).await?;
             let missing = || ApiError::not_found(format!("no log of container {id} is kept"));
             let log = manager
-                .core
+                .history
                 .replaced_log(&project, id.parse().map_err(|_| missing())?)
                 .await;
             reply::ok_json(&Vec::from_iter(

@@ -23,7 +23,7 @@ pub(super) async fn with_graphs(
     let points = stored.points(series, graphs::period(query)).await;
     let input = graphs::Input {
         points: &points,
-        entries: &proxy.manager.core.history(is_marked),
+        entries: &proxy.manager.history.entries(is_marked),
         query,
         service,
         now: clock::now(),

@@ -114,8 +114,8 @@ pub(super) async fn loss(
 ) -> Result<Loss, ApiError> {
     let rescheduler = &proxy.manager.rescheduler;
     let losing = rescheduler.node_loss_plan(node, because).await;
-    let core = &proxy.manager.core;
-    let plan = core.plan(None, Some(&losing)).map_err(from_manager)?;
+    let plan = proxy.manager.containers.plan(None, Some(&losing));
+    let plan = plan.map_err(from_manager)?;
     Ok(plan.loss.unwrap_or_default())
 }
 

@@ -152,7 +152,7 @@ async fn alerts(visitor: &Visitor, search: &Search) -> Gathered {
     let page = flotilla_dashboard::alerts::page(&all, webhook.as_deref(), search, clock::now());
     Ok(history::below(
         page,
-        &manager.core.history(|it| it.kind == Kind::Alert),
+        &manager.history.entries(|it| it.kind == Kind::Alert),
         clock::now(),
     ))
 }
@@ -202,8 +202,8 @@ fn time_line(visitor: &Visitor, search: &Search) -> Page {
     let manager = &visitor.proxy.manager;
     history::page(
         &manager
-            .core
-            .history(|entry| history::is_found(entry, search)),
+            .history
+            .entries(|entry| history::is_found(entry, search)),
         search,
         clock::now(),
     )
@@ -214,8 +214,8 @@ fn with_history(visitor: &Visitor, page: Page, subject: &Subject) -> Page {
     history::below(
         page,
         &manager
-            .core
-            .history(|entry| entry.subjects.contains(subject)),
+            .history
+            .entries(|entry| entry.subjects.contains(subject)),
         clock::now(),
     )
 }
@@ -235,7 +235,7 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
     let new = NewWorkload::read(form.fields, form.is_service)
         .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     let mut create = new.container();
-    if visitor.proxy.manager.core.image(&new.image).is_none() {
+    if visitor.proxy.manager.images.find(&new.image).is_none() {
         // The image will be pulled, so it must not exclude any node.
         create["Image"] = "".into();
     }
@@ -370,8 +370,8 @@ fn last_move(visitor: &Visitor, container: &Container) -> Option<String> {
     let manager = &visitor.proxy.manager;
     let subject = Subject::container(&container.name(), container.is_task());
     let entries = manager
-        .core
-        .history(|entry| entry.subjects.contains(&subject));
+        .history
+        .entries(|entry| entry.subjects.contains(&subject));
     history::last_move(&entries).filter(|_| manager.view(|view| view.is_up(container.host.id)))
 }
 

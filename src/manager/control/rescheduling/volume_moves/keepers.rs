@@ -10,6 +10,7 @@ use flotilla_state::{Cluster, Command};
 
 use super::Rescheduler;
 use crate::Error;
+use crate::agents::jobs::KeeperJob;
 use crate::leader::term::Term;
 
 /// How long the stopped containers wait for the keeper of the target node.
@@ -23,9 +24,7 @@ impl Rescheduler {
         if protected.is_empty() {
             return;
         }
-        let job = self
-            .core
-            .run_on_keeper(term, moving.to, Job::Settle(protected));
+        let job = KeeperJob::run(&self.core, term, moving.to, Job::Settle(protected));
         let outcome = tokio::time::timeout(KEEPER_TIMEOUT, job).await;
         if !matches!(outcome, Ok(Ok(_))) {
             tracing::warn!(
@@ -51,14 +50,9 @@ impl Rescheduler {
         let pairings: BTreeMap<_, _> = moving.volumes.iter().filter_map(pairing).collect();
         let volumes: BTreeSet<_> = pairings.keys().cloned().collect();
         if !volumes.is_empty() {
-            let flush = || {
-                self.core
-                    .run_on_keeper(term, moving.from, Job::Flush(volumes.clone()))
-            };
-            let scrub = || {
-                self.core
-                    .run_on_keeper(term, moving.to, Job::Scrub(volumes.clone()))
-            };
+            let flush =
+                || KeeperJob::run(&self.core, term, moving.from, Job::Flush(volumes.clone()));
+            let scrub = || KeeperJob::run(&self.core, term, moving.to, Job::Scrub(volumes.clone()));
             flush().await?;
             if let Err(error) = scrub().await {
                 tracing::warn!(%error, "repairing a standby copy before a move");

@@ -45,6 +45,8 @@ use http::StatusCode;
 
 use super::Rescheduler;
 use crate::Error;
+use crate::agents::jobs::KeeperJob;
+use crate::agents::stops::{keep_stopped, settle_volumes};
 use crate::containers::create_spec::CreateSpec;
 use crate::job_error::JobError;
 use crate::leader::term::Term;
@@ -118,9 +120,7 @@ impl Rescheduler {
             let departure = self.plan_volume_move(input).await?;
             self.prepare_volume_move(input, &departure, caller).await?;
             let protected = protected(&self.core.cluster(), departure.volumes);
-            self.core
-                .settle_volumes(&*self.host_of(input.from)?, protected)
-                .await?;
+            settle_volumes(&self.core, &*self.host_of(input.from)?, protected).await?;
             let plan = self.volume_plan(input).await;
             let id = RequestId::from_bytes(clock::random_bytes());
             let term = self.core.term();
@@ -224,7 +224,7 @@ impl Rescheduler {
         let Some((name, id)) = seen.and_then(|seen| seen.image()) else {
             return Ok(());
         };
-        let named = self.core.image(&name);
+        let named = self.images.find(&name);
         let is_same = named.is_some_and(|image| image.id == id || image.ids.contains(&id));
         let image = if is_same { &name } else { &id };
         self.images
@@ -344,7 +344,7 @@ impl Rescheduler {
         // The target's keeper starts while the containers still run, and stays until the move is over.
         let is_protected = !protected(&self.core.cluster(), moving.volumes.clone()).is_empty();
         let no_work = Job::Settle(BTreeSet::new());
-        let keeper = is_protected.then(|| self.core.start_on_keeper(term, moving.to, no_work));
+        let keeper = is_protected.then(|| KeeperJob::start(&self.core, term, moving.to, no_work));
         if let Some(Ok(keeper)) = &keeper {
             let started = keeper.outcome().map(|_| Ok(()));
             self.unless_aborted(moving.id, started).await?;
@@ -373,7 +373,7 @@ impl Rescheduler {
         // The source may have rebooted without its disk since the move began, and may mount it at any time.
         let check_source = || async {
             let copied = protected(&self.core.cluster(), rest.volumes.clone());
-            self.core.settle_volumes(from, copied).await
+            settle_volumes(&self.core, from, copied).await
         };
         if !rest.volumes.is_empty() {
             check_source().await?;
@@ -436,7 +436,7 @@ impl Rescheduler {
         let ids = Vec::from_iter(placements.filter_map(|placement| placement.container));
         join_all(ids.iter().map(|id| stops::stop(&self.core, from, *id))).await;
         for id in ids {
-            self.core.keep_stopped(from, id).await?;
+            keep_stopped(&self.core, from, id).await?;
         }
         let users = users::of(from, &moving.volumes).await?;
         match users::running(&users) {

@@ -78,29 +78,29 @@ pub(super) async fn copy_of(
         return Ok(None);
     };
     let tag = copy.familiar();
-    let core = &proxy.manager.core;
+    let images = &proxy.manager.images;
     if let Some(error) = failures.images.remove(&tag) {
         return Err(error);
     }
     proxy.fleet.until_listed().await;
-    if core.image(&tag).is_some() {
+    if images.find(&tag).is_some() {
         failures.unknown.map_or(Ok(()), Err)?;
     } else {
         // The copy may have been collected, and a cached build moves no tag. Without a builder, the client tries a pull.
         let is_pulled =
-            core.image(name).is_some() && proxy.manager.view(|view| may_use(view, team, name));
+            images.find(name).is_some() && proxy.manager.view(|view| may_use(view, team, name));
         if !is_pulled
             && failures.unknown.is_none()
             && let Ok(builder) = connect(proxy, team).await
         {
             for built in [name, without_team(&tag)] {
-                if core.image(&tag).is_none() {
+                if images.find(&tag).is_none() {
                     Results::copy_all(proxy, team, caller, &builder, &[built.to_owned()]).await?;
                 }
             }
         }
     }
-    let is_renamed = copy.familiar_name() != given.familiar_name() && core.image(&tag).is_some();
+    let is_renamed = copy.familiar_name() != given.familiar_name() && images.find(&tag).is_some();
     Ok(is_renamed.then(|| {
         ImageRef {
             digest: given.digest,
@@ -161,7 +161,7 @@ pub(super) async fn change_tag(proxy: &Arc<Proxy>, team: &Team, mut exchange: Ex
         let query = exchange.query()?;
         joined(query.text("repo"), query.text("tag"))
     };
-    let id_of = |tag: &str| Some(proxy.manager.core.image(tag)?.id.clone());
+    let id_of = |tag: &str| Some(proxy.manager.images.find(tag)?.id.clone());
     let copy = name_in_cluster(team, &name).map(|copy| copy.familiar());
     let Some((before, copy)) = copy.and_then(|copy| Some((id_of(&copy)?, copy))) else {
         return proxy.execute_in_cluster(exchange).await;

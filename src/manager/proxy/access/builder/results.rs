@@ -180,7 +180,7 @@ impl Watch {
     async fn note_diverged(&mut self, proxy: &Proxy, team: &Team) -> Result<(), ApiError> {
         for (name, image) in &self.known {
             let copy = name_in_cluster(team, name)
-                .and_then(|tag| proxy.manager.core.image(&tag.familiar()));
+                .and_then(|tag| proxy.manager.images.find(&tag.familiar()));
             if copy.is_some_and(|copy| copy.created != image.created)
                 && !self.diverged.contains_key(name)
             {

@@ -89,7 +89,7 @@ pub(crate) async fn read_create<'a>(
         proxy.fleet.until_listed().await;
     }
     let routes_to_exposed = container_ingress::needs_exposed_ports(&wanted);
-    if routes_to_exposed && proxy.manager.core.image(&wanted.image).is_none() {
+    if routes_to_exposed && proxy.manager.images.find(&wanted.image).is_none() {
         // The client pulls the image after this error, and not after one about the port.
         return Err(from_manager(Unplaceable::no_image(&wanted.image).into()));
     }
@@ -125,7 +125,7 @@ fn take_name(proxy: &Proxy, query: &mut Query, image: &str) -> Result<Option<Str
     let name = name.strip_prefix('/').unwrap_or(name).to_owned();
     query.remove("name");
     // The engine looks up the image first: a missing image is an error that the client can act on.
-    if !name.is_empty() && proxy.manager.core.image(image).is_some() {
+    if !name.is_empty() && proxy.manager.images.find(image).is_some() {
         check_name(&name)?;
     }
     Ok((!name.is_empty()).then_some(name))

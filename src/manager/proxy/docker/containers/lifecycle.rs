@@ -66,7 +66,7 @@ pub(super) async fn change_on_engine(proxy: &Proxy, exchange: Exchange) -> Outco
     let operation = exchange.route.operation;
     let containers = &proxy.manager.containers;
     if operation == Operation::ContainerRemove
-        && let Some((host, placement)) = proxy.manager.core.last_known(exchange.name())
+        && let Some((host, placement)) = proxy.manager.containers.last_known(exchange.name())
         && !host.is_up()
         && exchange.query()?.bool("force")
     {
@@ -145,7 +145,7 @@ async fn stop(
                 .wait_until_observed(inventory, &host, &container)
                 .await;
         }
-        let kept = proxy.manager.core.keep_stopped(&host, container.id).await;
+        let kept = proxy.manager.agents.keep_stopped(&host, container.id).await;
         let recorded = containers.record_stop(&changing).await.and(kept);
         let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
         outcome = recorded.and(outcome);
@@ -348,7 +348,7 @@ async fn remove(
         .manager
         .view(|view| flotilla_planner::revisions::compose::has_successor(view, &container))
     {
-        proxy.manager.core.keep_replaced_log(&container).await;
+        proxy.manager.history.keep_replaced_log(&container).await;
     }
     let can_wait = exchange.query()?.bool("force") && container.request.is_some();
     if can_wait && !host.is_up() {

@@ -197,7 +197,7 @@ impl TagCache {
             let Some(tag) = tag_name(&name) else {
                 return false;
             };
-            self.0.insert(name.clone(), proxy.manager.core.image(&tag));
+            self.0.insert(name.clone(), proxy.manager.images.find(&tag));
         }
         let resolved = self.0.get(&*name).and_then(Option::as_ref);
         if resolved.is_some_and(|image| image.ids.iter().any(|resolved| **resolved == *id)) {
@@ -363,7 +363,7 @@ fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
     let own = proxy
         .manager
         .view(|view| flotilla_planner::view::images::own_image(view, &name, &host.observed()))?;
-    let resolved = proxy.manager.core.image(&name)?;
+    let resolved = proxy.manager.images.find(&name)?;
     (own == *id && resolved.id != own).then(|| resolved.id.clone())
 }
 

@@ -21,7 +21,7 @@ impl Proxy {
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         let Some(container) = self.manager.view(|view| resolve(view, reference))? else {
-            if let Some((host, _)) = self.manager.core.last_known(reference) {
+            if let Some((host, _)) = self.manager.containers.last_known(reference) {
                 host.ready().map_err(reply::from_engine)?;
                 return Err(not_listed_yet(host.info.name.as_str()));
             }
@@ -57,7 +57,7 @@ impl Proxy {
     /// Waits for the nodes' initial container lists if the container is unknown or only has a reservation.
     pub(crate) async fn until_container_listed(&self, reference: &str) {
         let is_reserved = || {
-            let last_known = self.manager.core.last_known(reference);
+            let last_known = self.manager.containers.last_known(reference);
             last_known.is_some_and(|(host, it)| host.is_up() && it.container.is_none())
         };
         let found = self.container(reference);

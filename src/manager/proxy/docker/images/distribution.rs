@@ -53,7 +53,7 @@ pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
 async fn describe_locally(proxy: &Proxy, name: &str) -> Option<DistributionInspect> {
     let name = ImageRef::parse(name).ok()?.or_latest();
     let reference = name.familiar();
-    let image = proxy.manager.core.image(&reference)?;
+    let image = proxy.manager.images.find(&reference)?;
     let known_digests = registry_digests(proxy, &image, &name);
     for host in nodes::order_by_health(nodes::up(proxy)) {
         let images = host.images();

@@ -25,7 +25,7 @@ pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
             .manager
             .view(|view| images::image_of_node(view, reference))
     };
-    let found = proxy.manager.core.image(reference);
+    let found = proxy.manager.images.find(reference);
     found.or_else(|| own().map(Arc::new))
 }
 

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks up an unknown reference on the engines if it may be an ID, and records the nodes that have the image.
 pub(crate) async fn discover(proxy: &Proxy, reference: &str) {
-    let resolved = proxy.manager.core.image(reference);
+    let resolved = proxy.manager.images.find(reference);
     if resolved.is_none_or(|image| proxy.manager.images.is_substitute(reference, &image)) {
         proxy.fleet.until_listed().await;
     }
@@ -30,7 +30,7 @@ pub(crate) async fn discover(proxy: &Proxy, reference: &str) {
     {
         list_again(proxy).await;
     }
-    if !is_id_prefix(reference) || proxy.manager.core.image(reference).is_some() {
+    if !is_id_prefix(reference) || proxy.manager.images.find(reference).is_some() {
         return;
     }
     let call = EngineCall::get(Operation::ImageInspect.target(&[reference]));

@@ -109,7 +109,7 @@ pub(crate) fn membership_of(
 
 pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let request = EndpointRequest::read(exchange).await?;
-    let unseen = proxy.manager.core.last_known(&request.container);
+    let unseen = proxy.manager.containers.last_known(&request.container);
     if let Some((host, placement)) =
         unseen.filter(|(host, _)| request.is_forced_disconnect() && !host.is_up())
     {

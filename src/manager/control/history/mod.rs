@@ -5,31 +5,45 @@
 //!
 //! **Invariant**: no other commit waits for the history.
 
+mod failed_tasks;
+mod kept_data;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::RequestId;
 use flotilla_model::history::StoredDecision;
-use flotilla_planner::history::{Entry, History, Kind, Subject, changes};
-use flotilla_planner::scheduler::Unplaceable;
+use flotilla_planner::history::{Entry, History as Entries, changes};
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::either;
 use flotilla_state::monitoring::MonitoringStep;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
-use super::Core;
+use self::failed_tasks::FailedTaskLogs;
 use crate::background::Periodic;
-use crate::{Error, Leader};
+use crate::{Core, Error, Images, Leader};
+
+pub(crate) use self::kept_data::unreadable;
 
 /// The interval between batches.
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Records what happens in the cluster, and keeps the logs of containers that are gone.
+#[derive(Debug)]
+pub struct History {
+    core: Arc<Core>,
+    images: Arc<Images>,
+    unstored: Mutex<Unstored>,
+}
+
 /// What the state does not have yet.
 #[derive(Debug, Default)]
-pub(super) struct Unstored {
-    /// The entries of this manager as the leader, or in a cluster that cannot store them.
-    own: History,
+struct Unstored {
+    /// The entries of this manager as the leader.
+    own: Entries,
     /// Those that it has derived as a follower.
-    derived: History,
+    derived: Entries,
     /// The batch that is being committed. It is repeated until that succeeds.
     batch: Option<Batch>,
     /// The ID of the last batch that this manager has made.
@@ -44,9 +58,9 @@ struct Batch {
 }
 
 /// The background task that commits the batches.
-pub(super) struct HistoryBatches<'a>(pub(super) &'a Core);
+struct Batches<'a>(&'a History);
 
-impl Periodic for HistoryBatches<'_> {
+impl Periodic for Batches<'_> {
     const NAME: &'static str = "history";
     type Error = Error;
 
@@ -55,15 +69,30 @@ impl Periodic for HistoryBatches<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        self.0.store_history().await
+        self.0.store().await
     }
 }
 
-impl Core {
+impl History {
+    pub(crate) fn new(core: &Arc<Core>, images: &Arc<Images>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            images: Arc::clone(images),
+            unstored: Mutex::default(),
+        })
+    }
+
+    /// Stores batches and the logs of failed tasks. Runs until it is cancelled.
+    pub(crate) async fn maintain(self: Arc<Self>) {
+        let background = &self.core.background;
+        let batches = background.repeat(Batches(&self));
+        either(batches, background.repeat(FailedTaskLogs::new(&self))).await;
+    }
+
     /// Adds an entry to the history.
-    pub fn record(&self, entry: Entry) {
-        let is_own = self.leader() == Leader::Me;
-        let mut unstored = self.history.lock();
+    pub(crate) fn record(&self, entry: Entry) {
+        let is_own = self.core.leader() == Leader::Me;
+        let mut unstored = self.unstored.lock();
         match is_own {
             true => unstored.own.add(entry),
             false => unstored.derived.add(entry),
@@ -71,9 +100,9 @@ impl Core {
     }
 
     /// Returns the matching history entries, newest first.
-    pub fn history(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
-        let unstored = self.history.lock();
-        let cluster = self.cluster();
+    pub fn entries(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
+        let unstored = self.unstored.lock();
+        let cluster = self.core.cluster();
         let batch = unstored
             .batch
             .iter()
@@ -89,24 +118,25 @@ impl Core {
     }
 
     /// Records the changes of the state. Runs until it is cancelled.
-    pub(super) fn derive_history(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        let mut news = self.watch();
-        let mut before = self.cluster();
+    pub(crate) fn derive(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        let mut news = self.core.watch();
+        let mut before = self.core.cluster();
         Box::pin(async move {
             while news.changed().await.is_ok() {
-                let now = self.cluster();
-                let why_there = |request| self.term().scheduler.lock().recent.summary(request);
+                let now = self.core.cluster();
+                let why_there = |request| self.core.term().scheduler.lock().recent.summary(request);
                 let batch = now.last_history_batch();
-                if batch != before.last_history_batch() && batch != self.history.lock().last_batch {
+                if batch != before.last_history_batch() && batch != self.unstored.lock().last_batch
+                {
                     // Another leader has recorded what happened until now.
-                    self.history.lock().derived = History::default();
+                    self.unstored.lock().derived = Entries::default();
                 } else {
                     changes(&before, &now, why_there)
                         .into_iter()
                         .for_each(|it| self.record(it));
                 }
                 for id in flotilla_state::changes::tags(&now, &before).flat_map(|tag| tag.ids()) {
-                    self.image_notes.lock().note_tagged(id, clock::now());
+                    self.images.notes.lock().note_tagged(id, clock::now());
                 }
                 before = now;
             }
@@ -114,45 +144,39 @@ impl Core {
     }
 
     /// Commits the new entries and decisions, if this manager is the leader.
-    pub fn store_history(&self) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn store(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let Some(term) = self.monitoring_term() else {
-                self.hold_history();
+            let Some(term) = self.core.monitoring_term() else {
+                self.hold();
                 return Ok(());
             };
             let decisions = match self.has_open_batch() {
                 true => Vec::new(),
-                false => term
-                    .0
-                    .scheduler
-                    .lock()
-                    .recent
-                    .take_unstored(&self.cluster()),
+                false => {
+                    let mut scheduler = term.0.scheduler.lock();
+                    scheduler.recent.take_unstored(&self.core.cluster())
+                }
             };
-            let Some(Batch {
-                id,
-                entries,
-                decisions,
-            }) = self.next_batch(decisions)
-            else {
+            let Some(batch) = self.next_batch(decisions) else {
                 return Ok(());
             };
+            let id = batch.id;
             let step = MonitoringStep::Record {
                 batch: id,
-                entries,
-                decisions,
+                entries: batch.entries,
+                decisions: batch.decisions,
             };
-            let stored = self.step_monitoring(&term, step).await;
+            let stored = self.core.step_monitoring(&term, step).await;
             stored.inspect_err(|error| tracing::debug!(%error, "failed to store the history"))?;
-            self.history.lock().batch.take_if(|batch| batch.id == id);
+            self.unstored.lock().batch.take_if(|batch| batch.id == id);
             Ok(())
         })
     }
 
     /// Returns true if the last batch must be repeated.
     fn has_open_batch(&self) -> bool {
-        let mut unstored = self.history.lock();
-        let cluster = self.cluster();
+        let mut unstored = self.unstored.lock();
+        let cluster = self.core.cluster();
         unstored
             .batch
             .take_if(|it| cluster.last_history_batch() == Some(it.id));
@@ -160,7 +184,7 @@ impl Core {
     }
 
     fn next_batch(&self, decisions: Vec<StoredDecision>) -> Option<Batch> {
-        let mut unstored = self.history.lock();
+        let mut unstored = self.unstored.lock();
         if unstored.batch.is_none() {
             let mut entries = std::mem::take(&mut unstored.derived).oldest_first();
             entries.extend(std::mem::take(&mut unstored.own).oldest_first());
@@ -175,25 +199,13 @@ impl Core {
     }
 
     /// Treats all entries as a follower's while another manager leads.
-    fn hold_history(&self) {
-        if matches!(self.leader(), Leader::Other(_)) {
-            let mut unstored = self.history.lock();
+    fn hold(&self) {
+        if matches!(self.core.leader(), Leader::Other(_)) {
+            let mut unstored = self.unstored.lock();
             // The new leader has derived them too, unless they were committed.
             unstored.batch = None;
             let own = std::mem::take(&mut unstored.own).oldest_first();
             unstored.derived.extend(own);
         }
-    }
-
-    /// Records that no node fits a new container, and returns the error. A missing image is not recorded: the client
-    /// pulls it and retries.
-    pub(crate) fn refuse(&self, name: &str, why: Unplaceable) -> Error {
-        if !matches!(why, Unplaceable::NoImage { .. }) {
-            self.metrics.refused(&why);
-            let entry = Entry::new(clock::now(), Kind::Failure, &format!("{name} was refused"));
-            let subject = Subject::Container(name.to_owned());
-            self.record(entry.because(&why.to_string()).about([subject]));
-        }
-        why.into()
     }
 }

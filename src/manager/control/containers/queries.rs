@@ -7,15 +7,16 @@ use std::sync::Arc;
 use flotilla_engine::Host;
 use flotilla_model::admin_api::{Decision, Plan};
 use flotilla_model::{ManagerId, Placement};
-use flotilla_planner::scheduler::{CreateInput, NodeLossPlan, Shared, limit_loss};
+use flotilla_planner::scheduler::{CreateInput, NodeLossPlan, limit_loss};
 
-use super::Core;
+use super::Containers;
 use crate::{Error, Leader};
 
-impl Core {
+impl Containers {
     /// Returns the decision about a container, found by name, ID or prefix. Also finds containers that were refused.
     pub fn explain(&self, reference: &str) -> Option<Decision> {
-        self.schedule(|scheduler, view| scheduler.recent.about(view, reference))
+        self.core
+            .schedule(|scheduler, view| scheduler.recent.about(view, reference))
     }
 
     /// Plans the nodes of `count` containers like this one, and then the loss of the node `lose`.
@@ -24,9 +25,9 @@ impl Core {
         input: Option<(&CreateInput<'_>, u32)>,
         lose: Option<&NodeLossPlan>,
     ) -> Result<Plan, Error> {
-        let image = input.and_then(|(input, _)| self.image(&input.wanted.image));
-        let plan = self.with_random(|random| {
-            self.schedule(|scheduler, view| {
+        let image = input.and_then(|(input, _)| self.images.find(&input.wanted.image));
+        let plan = self.core.with_random(|random| {
+            self.core.schedule(|scheduler, view| {
                 scheduler.plan(view, input, image.as_deref(), lose, random)
             })
         });
@@ -36,10 +37,10 @@ impl Core {
             .as_mut()
             .zip(lose.and_then(NodeLossPlan::lost_node))
         {
-            let term = self.term();
+            let term = self.core.term();
             let voters = self.voters();
-            let leads = self.leader() == Leader::Me;
-            self.view(|view| {
+            let leads = self.core.leader() == Leader::Me;
+            self.core.view(|view| {
                 let statuses = leads.then(|| term.agents.keeper_statuses(view));
                 limit_loss(view, loss, node, &voters, statuses.as_ref());
             });
@@ -48,7 +49,7 @@ impl Core {
     }
 
     fn voters(&self) -> Vec<ManagerId> {
-        let status = self.store.status();
+        let status = self.core.store.status();
         let status = status.borrow();
         let voters = status
             .members
@@ -57,17 +58,9 @@ impl Core {
         voters.map(|(id, _)| ManagerId::from_bytes(id.0)).collect()
     }
 
-    /// Records that the client of a Compose project looked up a network or volume that it may share with others.
-    pub fn record_lookup(&self, group: &str, shared: Shared) {
-        if let Leader::Other(leader) = self.leader() {
-            return self.forward_hint(leader, group, &shared);
-        }
-        self.schedule(|scheduler, view| scheduler.hints.record_lookup(view, group, shared));
-    }
-
     /// Finds a placement whose container the manager has not seen since its node went down; see `View::last_known`.
     pub fn last_known(&self, reference: &str) -> Option<(Arc<Host>, Arc<Placement>)> {
-        let (node, placement) = self.view(|view| view.last_known(reference))?;
-        Some((self.fleet.host(&node.info.id)?, placement))
+        let (node, placement) = self.core.view(|view| view.last_known(reference))?;
+        Some((self.core.fleet.host(&node.info.id)?, placement))
     }
 }

@@ -10,7 +10,7 @@ use flotilla_runtime::clock;
 use flotilla_state::monitoring::MonitoringStep;
 use jiff::SignedDuration;
 
-use super::Core;
+use super::History;
 use crate::Error;
 use crate::background::Periodic;
 
@@ -23,14 +23,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The background task that copies the logs of new failures, newest first.
 pub(super) struct FailedTaskLogs<'a> {
-    core: &'a Core,
+    history: &'a History,
     tried: BTreeSet<TaskId>,
 }
 
 impl<'a> FailedTaskLogs<'a> {
-    pub(super) fn new(core: &'a Core) -> Self {
+    pub(super) fn new(history: &'a History) -> Self {
         Self {
-            core,
+            history,
             tried: BTreeSet::new(),
         }
     }
@@ -45,9 +45,9 @@ impl Periodic for FailedTaskLogs<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let cluster = self.core.cluster();
+        let cluster = self.history.core.cluster();
         let now = clock::now();
-        if self.core.monitoring_term().is_none() {
+        if self.history.core.monitoring_term().is_none() {
             return Ok(());
         }
         let recent = cluster
@@ -63,16 +63,16 @@ impl Periodic for FailedTaskLogs<'_> {
         let mut outcome = Ok(());
         for task in failed.into_iter().take(LOGS_PER_ROUND) {
             self.tried.insert(task.id);
-            outcome = self.core.keep_log(task).await.and(outcome);
+            outcome = self.history.keep_log(task).await.and(outcome);
         }
         outcome
     }
 }
 
-impl Core {
+impl History {
     /// Copies the log of a container that is about to be removed, if its task has failed.
     pub(crate) async fn keep_log_of(&self, container: ContainerId) {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let owner = cluster.placement_of(container).map(|it| &it.owner);
         if let Some(Owner::Task { service, task, .. }) = owner
             && let Some(task) = cluster.task(*service, *task)
@@ -84,12 +84,12 @@ impl Core {
     }
 
     async fn keep_log(&self, task: &Task) -> Result<(), Error> {
-        let container = self.view(|view| view.container_of_task(task).cloned());
-        let container = container.filter(|_| is_wanted(&self.cluster(), task));
-        let Some((container, term)) = container.zip(self.monitoring_term()) else {
+        let container = self.core.view(|view| view.container_of_task(task).cloned());
+        let container = container.filter(|_| is_wanted(&self.core.cluster(), task));
+        let Some((container, term)) = container.zip(self.core.monitoring_term()) else {
             return Ok(());
         };
-        let Some(host) = self.fleet.host(&container.host.id) else {
+        let Some(host) = self.core.fleet.host(&container.host.id) else {
             return Ok(());
         };
         let read = async {
@@ -103,12 +103,13 @@ impl Core {
             Ok(log) => {
                 let failed = FailedTask {
                     task: Task {
-                        error: self.view(|view| view.error_of(task)),
+                        error: self.core.view(|view| view.error_of(task)),
                         ..task.clone()
                     },
                     lines: last_lines(&log),
                 };
-                self.step_monitoring(&term, MonitoringStep::KeepLog(Box::new(failed)))
+                self.core
+                    .step_monitoring(&term, MonitoringStep::KeepLog(Box::new(failed)))
                     .await
             }
             Err(error) => Err(error.into()),
