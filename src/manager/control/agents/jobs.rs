@@ -14,10 +14,10 @@ use flotilla_planner::view::View;
 use flotilla_protocol::keeper::{Job, Location, Outcome};
 use flotilla_runtime::clock;
 
+use crate::agents::tracker::REPORT_POLL_INTERVAL;
 use crate::leader::term::Term;
 use crate::{Core, Error};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Timeout for a keeper that does not report the job. Its image may have to be sent first.
 const START_TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -91,7 +91,7 @@ impl<'a> KeeperJob<'a> {
                     return Err(Error::Conflict(format!("the keeper on node {node} {why}")));
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(REPORT_POLL_INTERVAL).await;
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{ContainerId, NodeId, PortClaim};
@@ -22,6 +23,9 @@ use raft_store::watch;
 use super::sync::Target;
 use crate::InProgress;
 use crate::background::{Rounds, Targets};
+
+/// The interval of waits for an agent's report. They also read its node's health, the state, the term and the time.
+pub(crate) const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The agents as one term knows them.
 #[derive(Debug)]

@@ -17,8 +17,8 @@ use futures_util::future::BoxFuture;
 use super::Containers;
 use super::links::create_links;
 use crate::Error;
+use crate::agents::tracker::REPORT_POLL_INTERVAL;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for a node's socket agent, whose image may have to be sent first.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(50);
 /// Timeout for reading the image, and for writing the links.
@@ -58,7 +58,7 @@ impl Containers {
                 Err(why) if deadline <= clock::instant() => {
                     return Err(fail(format!("its socket agent {why}")));
                 }
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(_) => tokio::time::sleep(REPORT_POLL_INTERVAL).await,
             }
         }
     }

@@ -19,8 +19,8 @@ use raft_store::Store;
 
 use super::Nodes;
 
-/// The polling interval for this machine's files.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which this machine's files are read again.
+const REREAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The TLS files in the state.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Nodes {
             for host in self.core.fleet.hosts().values() {
                 self.share_files_for(host, &mut done).await;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(REREAD_INTERVAL).await;
         }
     }
 

@@ -28,10 +28,10 @@ use flotilla_state::{Cluster, Command, MoveReason};
 
 use super::{Protector, primary_of, record};
 use crate::Error;
+use crate::agents::tracker::REPORT_POLL_INTERVAL;
 use crate::leader::term::Term;
 use crate::rescheduling::evacuation::loss_plan;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Timeout for the fence. The standby's keeper may restart once.
 const FENCE_TIMEOUT: Duration = LEASE.saturating_add(MARGIN).saturating_mul(3);
 
@@ -278,7 +278,7 @@ impl Protector {
         };
         while self.check_all(term, candidate, is_ready)?.contains(&false) {
             term.ensure_current()?;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(REPORT_POLL_INTERVAL).await;
         }
         let promotion = self.describe(term, candidate)?;
         if because == MoveReason::Lost {

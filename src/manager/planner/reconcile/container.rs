@@ -16,7 +16,7 @@ use flotilla_state::{
     is_number_free, service_networks, volume_holds, volume_moves,
 };
 
-use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
+use super::{Action, Job, PREDECESSOR_REQUEUE_DELAY, Progress, restart};
 use crate::access::adoption::{team_of_container, team_of_network};
 use crate::scheduler::{self, exposed_claim};
 use crate::view::{View, is_anonymous, moves, networks};
@@ -68,7 +68,7 @@ fn without_container(view: &View<'_>, placement: &Placement) -> Action {
     let node = placement.node;
     let request = placement.request;
     match placement.is_created_by_cluster() {
-        _ if has_to_wait(view, placement) => Action::Requeue(PREDECESSOR_POLL_INTERVAL),
+        _ if has_to_wait(view, placement) => Action::Requeue(PREDECESSOR_REQUEUE_DELAY),
         true => Action::Run(node, Job::Recreate(request)),
         false => Action::Commit(Command::Release { request }),
     }
@@ -276,7 +276,7 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
 fn first_start(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
     let is_due = container.state == RunState::Created && placement.should_be_running();
     is_due.then(|| match moves::must_not_start(view, placement) {
-        true => Action::Requeue(PREDECESSOR_POLL_INTERVAL),
+        true => Action::Requeue(PREDECESSOR_REQUEUE_DELAY),
         // From here on the replacement may run, so the move must not be cancelled.
         false if placement.original.is_some() => Action::Commit(Command::ConfirmMove {
             request: placement.request,
@@ -543,7 +543,7 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
     }
     // The node with the volume's data decides which of two containers is current.
     if volume_holds::check_all(view.cluster, container.volumes.iter()).is_err() {
-        return vec![Action::Requeue(PREDECESSOR_POLL_INTERVAL)];
+        return vec![Action::Requeue(PREDECESSOR_REQUEUE_DELAY)];
     }
     if view.is_forgotten_task(container) {
         let job = match container.state.is_up() {

@@ -52,7 +52,7 @@ pub use unhealthy::unhealthy_restart_delay;
 pub use volume::{is_volume_recorded_on, missing_volumes};
 
 /// Requeue interval for a container that is waiting for its predecessor.
-const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PREDECESSOR_REQUEUE_DELAY: Duration = Duration::from_millis(200);
 
 /// The next step for an object.
 #[derive(Debug, Clone, PartialEq, Eq)]

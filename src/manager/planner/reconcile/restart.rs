@@ -32,7 +32,7 @@ pub(super) fn of_ended(
         None => step(placement, RestartStep::Ended),
         Some(left) if !left.is_zero() => Action::Requeue(left),
         Some(_) if moves::must_not_start(view, placement) => {
-            Action::Requeue(super::PREDECESSOR_POLL_INTERVAL)
+            Action::Requeue(super::PREDECESSOR_REQUEUE_DELAY)
         }
         Some(_) => start(container, placement),
     };

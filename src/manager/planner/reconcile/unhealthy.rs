@@ -11,7 +11,7 @@ use super::{Action, Job};
 use crate::view::{View, moves};
 
 /// The interval at which a restart checks whether the container's volumes allow it.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEUE_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns the time until a container is restarted, or `None` if it needs no restart.
 pub fn unhealthy_restart_delay(
@@ -33,7 +33,7 @@ pub fn unhealthy_restart_delay(
         && !is_replaced()
         && restarts_when_unhealthy(&container.label(ON_UNHEALTHY)?).ok()?;
     is_wanted.then(|| match &placement.health_restarts {
-        _ if moves::must_not_start(view, placement) => POLL_INTERVAL,
+        _ if moves::must_not_start(view, placement) => REQUEUE_DELAY,
         Some(earlier) => earlier.delay(view.now),
         None => Duration::ZERO,
     })

@@ -13,8 +13,8 @@ use crate::view::TaskObservation;
 /// How long an engine may take to stop a container, beyond the service's grace and drain periods. The next task then
 /// starts anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The polling interval for a service's dependencies.
-pub(super) const DEPENDENCY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Requeue interval for a service that waits for its dependencies.
+pub(super) const DEPENDENCY_REQUEUE_DELAY: Duration = Duration::from_millis(500);
 
 /// Starts the tasks that are due.
 pub(super) fn start_due(context: &ServiceContext<'_>, next: &mut Plan) {
@@ -70,7 +70,7 @@ pub(super) fn to_place(context: &ServiceContext<'_>, next: &mut Plan) -> Vec<Tas
         }
     }
     if !placed.is_empty() && waits_for_others(context) {
-        next.requeue_in(DEPENDENCY_POLL_INTERVAL);
+        next.requeue_in(DEPENDENCY_REQUEUE_DELAY);
         let old = context
             .view
             .fallback(context.service)

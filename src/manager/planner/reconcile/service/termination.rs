@@ -14,8 +14,8 @@ use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
 use crate::view::{ExitCause, TaskObservation, View, services};
 
-/// The polling interval for a task that waits for its volumes to move.
-const MOVE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Requeue interval for a task that waits for its volumes to move.
+const MOVE_REQUEUE_DELAY: Duration = Duration::from_secs(1);
 
 /// A task's final state, error and exit code.
 type Outcome = (TaskState, Option<String>, Option<i32>);
@@ -39,7 +39,7 @@ pub(super) fn detect(
             next.step(TaskStep::Runs { task: task.id });
         }
         if is_stopped_for_move(view, seen) {
-            next.requeue_in(MOVE_POLL_INTERVAL);
+            next.requeue_in(MOVE_REQUEUE_DELAY);
             continue;
         }
         let is_kept = seen.observation == TaskObservation::Lost

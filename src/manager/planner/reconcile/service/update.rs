@@ -156,7 +156,7 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
         return;
     }
     if crate::rollouts::pre_deploy::wait_reason(context.view.cluster, context.service).is_some() {
-        return next.requeue_in(super::starts::DEPENDENCY_POLL_INTERVAL);
+        return next.requeue_in(super::starts::DEPENDENCY_REQUEUE_DELAY);
     }
     let is_waiting = waiting > 0 || limit.is_held;
     if outdated.is_empty() && !is_waiting && next.steps.is_empty() && !context.is_partial {
