@@ -14,7 +14,9 @@ use raft::eraftpb::{self, ConfChangeType, EntryType, MessageType};
 use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 
 use crate::log::{Entry, HardState, MemberId, Payload, Stored};
-use crate::membership::{Change, Member, Members, Plan, Refusal, Role, encode_plan, take_plan};
+use crate::membership::{
+    Change, Member, Members, NetChange, Refusal, Role, encode_plan, take_plan,
+};
 use crate::memory_log::{MemoryLog, Position};
 use crate::message::Body;
 use crate::transfer::Offer;
@@ -268,7 +270,7 @@ impl Consensus {
     }
 
     /// Validates the changes and returns their net effect.
-    pub(crate) fn plan(&self, changes: &[Change]) -> Result<Plan, Refusal> {
+    pub(crate) fn plan(&self, changes: &[Change]) -> Result<NetChange, Refusal> {
         let plan = self.members.plan(changes)?;
         let votes = |member: &Member| member.role == Role::Voter;
         for (id, member) in &plan {
@@ -283,7 +285,7 @@ impl Consensus {
     }
 
     /// Proposes a membership change and returns its index.
-    pub(crate) fn propose_change(&mut self, plan: &Plan) -> Option<u64> {
+    pub(crate) fn propose_change(&mut self, plan: &NetChange) -> Option<u64> {
         let convert = |(id, member): (&MemberId, &Option<_>)| {
             let role = member.as_ref().map(|member: &Member| member.role);
             let mut change = eraftpb::ConfChangeSingle::new();

@@ -79,7 +79,7 @@ pub enum Refusal {
 }
 
 /// The net effect of a change: each affected member's new value, or `None` to remove it.
-pub(crate) type Plan = BTreeMap<MemberId, Option<Member>>;
+pub(crate) type NetChange = BTreeMap<MemberId, Option<Member>>;
 
 /// The membership at one log index.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -161,7 +161,7 @@ impl Members {
     }
 
     /// Validates the changes and returns their net effect, which may be empty.
-    pub(crate) fn plan(&self, changes: &[Change]) -> Result<Plan, Refusal> {
+    pub(crate) fn plan(&self, changes: &[Change]) -> Result<NetChange, Refusal> {
         let mut next = self.list.clone();
         for change in changes {
             match change {
@@ -202,7 +202,7 @@ impl Members {
     }
 
     /// Applies a committed change. If `joint`, outgoing members keep voting until [`Self::leave_joint`].
-    pub(crate) fn apply(&mut self, plan: Plan, joint: bool) {
+    pub(crate) fn apply(&mut self, plan: NetChange, joint: bool) {
         self.joint = joint;
         for (id, member) in plan {
             match member {
@@ -260,7 +260,7 @@ const REMOVED: u8 = 0;
 const LEARNER: u8 = 1;
 const VOTER: u8 = 2;
 
-pub(crate) fn encode_plan(plan: &Plan) -> Vec<u8> {
+pub(crate) fn encode_plan(plan: &NetChange) -> Vec<u8> {
     let count = u32::try_from(plan.len()).expect("a cluster has few members");
     let mut bytes = count.to_le_bytes().to_vec();
     for (id, member) in plan {
@@ -279,7 +279,7 @@ pub(crate) fn encode_plan(plan: &Plan) -> Vec<u8> {
 }
 
 /// Consumes the output of [`encode_plan`] from the front of `bytes`.
-pub(crate) fn take_plan(bytes: &mut Bytes) -> Option<Plan> {
+pub(crate) fn take_plan(bytes: &mut Bytes) -> Option<NetChange> {
     let count = u32::from_le_bytes(take(bytes)?);
     let convert = |_| {
         let id = MemberId(take(bytes)?);
@@ -422,7 +422,10 @@ mod tests {
         };
         let plan = members.plan(&[add]).expect("possible");
         let role = Role::Voter;
-        assert_eq!(plan, Plan::from([(id(1), Some(Member { role, context }))]));
+        assert_eq!(
+            plan,
+            NetChange::from([(id(1), Some(Member { role, context }))])
+        );
         let context = Bytes::from(vec![0; CONTEXT_BYTES + 1]);
         let add = Change::Add {
             member: id(1),

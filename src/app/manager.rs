@@ -14,7 +14,7 @@ use flotilla_model::policy_settings::{SettingError, set_policy};
 use flotilla_monitor::{Alerter, Graphs, HttpSender};
 use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use flotilla_planner::view;
 use flotilla_proxy::{AuditLog, Listener, Team};
 use flotilla_transport::Transports;
@@ -319,12 +319,12 @@ async fn wait_for_shutdown(managers: &Managers) -> Result<(), Error> {
 }
 
 /// Returns the configured engines.
-pub(crate) fn members(config: &Config, is_new: bool) -> Vec<Member> {
+pub(crate) fn members(config: &Config, is_new: bool) -> Vec<DesiredNode> {
     config
         .engines
         .iter()
         .filter(|engine| is_new || !engine.assumed)
-        .map(|engine| Member {
+        .map(|engine| DesiredNode {
             endpoint: engine.endpoint.clone(),
             name: engine.name.clone(),
             address: engine.address.clone(),

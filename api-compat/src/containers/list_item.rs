@@ -19,7 +19,7 @@ use crate::extensions::client_files;
 use crate::extensions::labels;
 use crate::extensions::scoped_socket;
 use crate::json::edit::{Change, Edit, quote};
-use crate::json::view::{Malformed, Member, View, compact};
+use crate::json::view::{Malformed, ObjectMember, View, compact};
 use crate::protocol::version::ApiVersion;
 
 /// The fields of a list item that Flotilla uses. Missing, `null` and unknown members are accepted.
@@ -193,7 +193,7 @@ fn networks<'a>(settings: View<'a>) -> Vec<Network<'a>> {
         .into_iter()
         .flat_map(|networks| networks.members());
     let text = |value: Option<View<'a>>| value.and_then(|it| it.str()).unwrap_or_default();
-    let read = |member: Member<'a>| {
+    let read = |member: ObjectMember<'a>| {
         let [id, address, ipam] = member
             .value
             .get_many(["NetworkID", "IPAddress", "IPAMConfig"]);
@@ -515,7 +515,7 @@ fn write_text(out: &mut Vec<u8>, text: impl Display) {
 
 /// Returns the span of a member together with its comma.
 fn with_comma<'a>(
-    mut members: impl Iterator<Item = Member<'a>>,
+    mut members: impl Iterator<Item = ObjectMember<'a>>,
     key: &str,
 ) -> Option<Range<usize>> {
     let mut before: Option<usize> = None;

@@ -24,7 +24,7 @@ pub struct View<'a> {
 
 /// A member of an object.
 #[derive(Clone)]
-pub struct Member<'a> {
+pub struct ObjectMember<'a> {
     /// The name, unescaped.
     pub key: Cow<'a, str>,
     /// The value.
@@ -87,7 +87,7 @@ impl<'a> View<'a> {
     }
 
     /// Iterates over an object's members in order. Yields nothing for other values.
-    pub fn members(&self) -> impl Iterator<Item = Member<'a>> + use<'a> {
+    pub fn members(&self) -> impl Iterator<Item = ObjectMember<'a>> + use<'a> {
         let view = *self;
         let mut at = self.first_item('{');
         std::iter::from_fn(move || {
@@ -96,7 +96,7 @@ impl<'a> View<'a> {
             let colon = skip_space(view.bytes(), end);
             let value = view.value_at(skip_space(view.bytes(), colon + 1));
             at = view.next_item(value.end);
-            Some(Member {
+            Some(ObjectMember {
                 key,
                 value,
                 span: start..value.end,
@@ -145,7 +145,7 @@ impl<'a> View<'a> {
     }
 
     /// Like [`Self::get_folded`], but returns the whole member, even if it is `null`.
-    pub fn member_folded(&self, key: &str) -> Option<Member<'a>> {
+    pub fn member_folded(&self, key: &str) -> Option<ObjectMember<'a>> {
         self.members()
             .find(|member| is_same_field(&member.key, key))
     }

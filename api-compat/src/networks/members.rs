@@ -24,7 +24,7 @@ pub enum Change {
 
 /// The container to connect or disconnect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct ConnectRequest {
     /// `Container`: its name or ID.
     pub container: String,
     /// `Force`: disconnect it even if its engine cannot find it.
@@ -37,7 +37,7 @@ pub struct Member {
 
 impl Change {
     /// Parses and validates a body, with the engine's error messages.
-    pub fn read(self, body: &[u8]) -> Result<Member, ApiError> {
+    pub fn read(self, body: &[u8]) -> Result<ConnectRequest, ApiError> {
         let missing_name = || ApiError::bad_parameter("invalid name or ID supplied: \"\"");
         if body.is_empty() {
             return Err(missing_name());
@@ -66,7 +66,7 @@ impl Change {
         let aliases = endpoint.and_then(|endpoint| endpoint.get_folded("Aliases"));
         let aliases = aliases.iter().flat_map(View::elements);
         let address = ipam.and_then(|ipam| ipam.get_folded("IPv4Address")?.str());
-        Ok(Member {
+        Ok(ConnectRequest {
             address: address.and_then(|address| address.parse().ok()),
             container: container
                 .filter(|name| !name.is_empty())
@@ -139,7 +139,7 @@ mod tests {
     fn parsing_matches_the_engine() {
         let check = |body: &str, expected: &str| {
             let actual = match Change::Connect.read(body.as_bytes()) {
-                Ok(Member {
+                Ok(ConnectRequest {
                     container,
                     forced,
                     address,

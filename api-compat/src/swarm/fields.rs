@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::containers::create::{kind_of, syntax_error};
-use crate::json::view::{Member, View, fold};
+use crate::json::view::{ObjectMember, View, fold};
 use crate::protocol::error::ApiError;
 
 /// An optional object in a spec, with its path for error messages.
@@ -35,7 +35,7 @@ impl<'a> Fields<'a> {
             return Err(wrong_type(other, &path, "object"));
         }
         let mut members = BTreeMap::new();
-        for Member { key, value, .. } in object.iter().flat_map(View::members) {
+        for ObjectMember { key, value, .. } in object.iter().flat_map(View::members) {
             if members.insert(fold(&key), value).is_some() {
                 return Err(ApiError::bad_parameter(format!(
                     "invalid JSON: the field {path}.{key} is given twice"

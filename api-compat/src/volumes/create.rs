@@ -162,7 +162,7 @@ fn map(root: View<'_>, field: &str) -> Result<Option<BTreeMap<String, String>>, 
         let target = format!("struct field CreateOptions.{field} of type map[string]string");
         return Err(type_error(value, &target));
     }
-    let entry = |member: crate::json::view::Member<'_>| {
+    let entry = |member: crate::json::view::ObjectMember<'_>| {
         let is_text = member.value.is_null() || member.value.str().is_some();
         if !is_text {
             let target = format!(

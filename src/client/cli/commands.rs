@@ -23,7 +23,7 @@ use crate::manager::Manager;
 use crate::network::Network;
 use crate::node::Node;
 use crate::owner::Owner;
-use crate::plan::Plan;
+use crate::plan::PlanCommand;
 use crate::rebalance::Rebalance;
 use crate::rollback::Rollback;
 use crate::rotate::Files;
@@ -125,7 +125,7 @@ pub enum ClientCommand {
     ///
     /// Nothing is created or reserved. For a lost node, the plan includes all running and newly created containers,
     /// even those that would not be rescheduled automatically.
-    Plan(Plan),
+    Plan(PlanCommand),
     /// Rebalance containers according to the placement strategy, with few moves
     Rebalance(Rebalance),
     /// Back up the cluster state. The backup grants root access to every node

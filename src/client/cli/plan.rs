@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
-use flotilla_model::admin_api::{PLAN, Plan as PlanResponse, PlanRequest, VOLUMES};
+use flotilla_model::admin_api::{PLAN, Plan, PlanRequest, VOLUMES};
 use flotilla_model::parse::{read_cpus, read_size};
 
 use crate::address::Target;
@@ -16,7 +16,7 @@ use crate::plan_text::{copies, text};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, arg_required_else_help = true)]
 #[command(group = ArgGroup::new("what").required(true).multiple(true))]
-pub struct Plan {
+pub struct PlanCommand {
     /// Number of containers
     #[arg(long, group = "what", value_name = "COUNT")]
     count: Option<u32>,
@@ -76,13 +76,13 @@ Examples:
   Combine both:
     flotilla plan --count 10 --memory 2g --lose host1";
 
-impl Plan {
+impl PlanCommand {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let count = self.count.unwrap_or(1);
         let request = self.request();
         with_client(&self.target, async |client| {
-            let plan: PlanResponse = client.post(PLAN, &request).await?;
+            let plan: Plan = client.post(PLAN, &request).await?;
             if self.format.as_deref() == Some("json") {
                 let json = serde_json::to_string_pretty(&plan).map_err(io::Error::from)?;
                 writeln!(out, "{json}")?;

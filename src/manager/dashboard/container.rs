@@ -21,7 +21,7 @@ use crate::{Action, Cell, Page, Role, Table, Tone, link};
 pub(super) const COLUMNS: &[&str] = &["Container", "State", "Node", "Image"];
 
 /// A failed container.
-pub(super) struct Failure {
+pub(super) struct FailedContainer {
     pub(super) name: Cell,
     pub(super) exit_code: Option<i32>,
     pub(super) why: String,
@@ -32,7 +32,7 @@ pub(super) struct Failure {
 
 #[derive(Template)]
 #[template(path = "failure.html")]
-pub(super) struct Failures(pub(super) Option<Failure>);
+pub(super) struct Failures(pub(super) Option<FailedContainer>);
 
 /// The eligible nodes, best first, and why the others were rejected.
 #[derive(Template)]
@@ -52,7 +52,7 @@ pub fn page(
     role: Role,
 ) -> Page {
     let id = container.id.to_string();
-    let failure = has_failed(container).then(|| Failure::of(container, last_lines));
+    let failure = has_failed(container).then(|| FailedContainer::of(container, last_lines));
     Page::new(format!("Container {}", container.name()))
         .live("headline", &headline(view, container))
         .live("buttons", &buttons(&id, role))
@@ -181,7 +181,7 @@ fn buttons(id: &str, role: Role) -> Buttons<'_> {
     buttons
 }
 
-impl Failure {
+impl FailedContainer {
     pub(super) fn of(container: &Container, last_lines: String) -> Self {
         Self {
             name: name_cell(container),

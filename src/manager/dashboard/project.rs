@@ -12,7 +12,7 @@ use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::view::View;
 
 use crate::action::Buttons;
-use crate::container::{self, Failure, Failures, has_failed, team_line};
+use crate::container::{self, FailedContainer, Failures, has_failed, team_line};
 use crate::logs::Source;
 use crate::overview::Headline;
 use crate::service::{self, Progress};
@@ -97,7 +97,9 @@ impl Project {
         let services = Table::of("Services", service::COLUMNS, &self.services, |one| {
             service::row(view, one)
         });
-        let failure = self.last_failure().map(|one| Failure::of(one, last_lines));
+        let failure = self
+            .last_failure()
+            .map(|one| FailedContainer::of(one, last_lines));
         Page::new(format!("Project {name}"))
             .live(
                 "headline",

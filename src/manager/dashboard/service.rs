@@ -11,7 +11,7 @@ use flotilla_planner::scheduler::Obstacle;
 use flotilla_planner::view::{View, services};
 
 use crate::action::Buttons;
-use crate::container::{Failure, Failures, address, team_line};
+use crate::container::{FailedContainer, Failures, address, team_line};
 use crate::logs::Source;
 use crate::overview::Headline;
 use crate::versions::Versions;
@@ -40,7 +40,7 @@ struct Tasks {
 
 #[derive(Template)]
 #[template(path = "failed_tasks.html")]
-struct FailedTasks(Vec<(Cell, Failure)>);
+struct FailedTasks(Vec<(Cell, FailedContainer)>);
 
 /// Renders the service page. `last_lines` is the log tail of its [`last_failure`].
 pub fn page(
@@ -225,10 +225,10 @@ fn buttons(service: &Service, role: Role) -> Buttons<'_> {
     buttons
 }
 
-fn failure(view: &View<'_>, service: &Service, task: &Task, last_lines: String) -> Failure {
+fn failure(view: &View<'_>, service: &Service, task: &Task, last_lines: String) -> FailedContainer {
     let mut kept = view.cluster.failed_tasks_of(service.id);
     let has_log = kept.any(|it| it.task.id == task.id);
-    Failure {
+    FailedContainer {
         log: has_log.then(|| link("failed-tasks", &service.name)),
         name: task_name(view, service, task),
         exit_code: task.exit_code,

@@ -17,7 +17,7 @@ use flotilla_protocol::{SwitchRequest, tunnel};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::overlay_plan::Plan;
+use crate::overlay_plan::TrialNetwork;
 use crate::paths::Peer;
 use crate::probe::Probe;
 use crate::report::Finding;
@@ -29,7 +29,7 @@ const TUNNEL: &str = "tunnel";
 
 /// A trial network, and the hosts that still take part in it.
 pub(crate) struct Trial<'a> {
-    plan: Plan,
+    plan: TrialNetwork,
     probes: BTreeMap<usize, &'a Probe>,
     /// Their observations are those of the containers in the network.
     peers: Vec<Peer>,
@@ -37,7 +37,7 @@ pub(crate) struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    pub(crate) fn new(plan: Plan, hosts: Vec<(Peer, &'a Probe)>) -> Self {
+    pub(crate) fn new(plan: TrialNetwork, hosts: Vec<(Peer, &'a Probe)>) -> Self {
         Self {
             plan,
             probes: hosts
@@ -108,7 +108,7 @@ impl<'a> Trial<'a> {
     /// Runs a step on all hosts at once. A host where it fails gets a finding, and takes no further part.
     async fn on_each<T>(
         &mut self,
-        step: impl AsyncFn(&Probe, &Peer, &[Peer]) -> Result<T, Failure>,
+        step: impl AsyncFn(&Probe, &Peer, &[Peer]) -> Result<T, NetworkFailure>,
     ) -> BTreeMap<usize, T> {
         let all = &self.peers;
         let steps = all.iter().map(|it| step(self.probes[&it.number], it, all));
@@ -116,7 +116,7 @@ impl<'a> Trial<'a> {
         for (peer, result) in all.iter().zip(join_all(steps).await) {
             match result {
                 Ok(value) => drop(results.insert(peer.number, value)),
-                Err(Failure(why)) => {
+                Err(NetworkFailure(why)) => {
                     let fix = "compare this host with the requirements in docs/start/hosts.md";
                     self.findings
                         .push((peer.number, self.plan.problem(why, fix)));
@@ -129,15 +129,15 @@ impl<'a> Trial<'a> {
 }
 
 /// Why the network does not work on a host.
-struct Failure(String);
+struct NetworkFailure(String);
 
-impl From<Error> for Failure {
+impl From<Error> for NetworkFailure {
     fn from(error: Error) -> Self {
         Self(format!("cannot create a test network: {error}"))
     }
 }
 
-fn bridge(plan: &Plan, host: usize) -> Value {
+fn bridge(plan: &TrialNetwork, host: usize) -> Value {
     let block = plan.block(host);
     json!({
         "Driver": "bridge",
@@ -161,14 +161,14 @@ async fn configure_tunnel(
     probe: &Probe,
     revision: u64,
     configuration: tunnel::Configuration,
-) -> Result<Keys, Failure> {
+) -> Result<Keys, NetworkFailure> {
     let request = agent::Request::Configure(Desired {
         revision,
         token: Secret(probe.run()),
         configuration,
     });
     let report = probe.send(TUNNEL, &json!(request), read_report).await?;
-    let failed = |why: String| Failure(format!("the tunnel has failed: {why}"));
+    let failed = |why: String| NetworkFailure(format!("the tunnel has failed: {why}"));
     let status = report
         .status
         .ok_or_else(|| failed(report.error.unwrap_or_default()))?;
@@ -183,7 +183,12 @@ fn read_report(output: &[u8]) -> Option<agent::Report<tunnel::Status>> {
     reports.into_iter().next()?.ok()
 }
 
-async fn start_switch(probe: &Probe, plan: &Plan, own: &Peer, all: &[Peer]) -> Result<(), Error> {
+async fn start_switch(
+    probe: &Probe,
+    plan: &TrialNetwork,
+    own: &Peer,
+    all: &[Peer],
+) -> Result<(), Error> {
     let switch = Switch {
         image: &probe.image(),
         network: &probe.object(plan.name()),
@@ -198,7 +203,7 @@ async fn start_switch(probe: &Probe, plan: &Plan, own: &Peer, all: &[Peer]) -> R
     probe.start_beside(&switch_name(plan), body).await
 }
 
-async fn start_container(probe: &Probe, plan: &Plan, host: usize) -> Result<(), Error> {
+async fn start_container(probe: &Probe, plan: &TrialNetwork, host: usize) -> Result<(), Error> {
     let network = probe.object(plan.name());
     let mut body = probe.body(&network, &plan.setup(host));
     let endpoint = json!({"IPAMConfig": {"IPv4Address": plan.container(host)}});
@@ -206,7 +211,7 @@ async fn start_container(probe: &Probe, plan: &Plan, host: usize) -> Result<(), 
     probe.start_beside(plan.name(), body).await
 }
 
-async fn until_connected(probe: &Probe, plan: &Plan) -> Result<(), Failure> {
+async fn until_connected(probe: &Probe, plan: &TrialNetwork) -> Result<(), NetworkFailure> {
     let name = switch_name(plan);
     let request = json!(SwitchRequest::Report);
     let mut problem = String::new();
@@ -218,9 +223,11 @@ async fn until_connected(probe: &Probe, plan: &Plan) -> Result<(), Failure> {
         problem = status.problem;
         tokio::time::sleep(PAUSE).await;
     }
-    Err(Failure(format!("the switch is not connected: {problem}")))
+    Err(NetworkFailure(format!(
+        "the switch is not connected: {problem}"
+    )))
 }
 
-fn switch_name(plan: &Plan) -> String {
+fn switch_name(plan: &TrialNetwork) -> String {
     format!("{}-switch", plan.name())
 }

@@ -25,13 +25,13 @@ const ENCRYPTION_BYTES: u16 = 10;
 
 /// One trial network.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct TrialNetwork {
     run: u32,
     pub(crate) is_encrypted: bool,
     pub(crate) mtu: u16,
 }
 
-impl Plan {
+impl TrialNetwork {
     /// `mtu` is that of a plain network.
     pub(crate) const fn new(run: u32, is_encrypted: bool, mtu: u16) -> Self {
         Self {
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn every_network_and_block_lies_within_the_pool() {
-        let last = Plan::new(u32::MAX, true, 1450);
+        let last = TrialNetwork::new(u32::MAX, true, 1450);
         assert_eq!(last.subnet().to_string(), "198.19.240.0/20");
         assert_eq!(last.block(255).to_string(), "198.19.255.240/28");
         assert_eq!(last.container(257).to_string(), "198.19.240.18");
@@ -253,7 +253,7 @@ mod tests {
             ),
         ];
         for (fault, is_encrypted, expected) in cases {
-            let plan = Plan::new(0, is_encrypted, 1450);
+            let plan = TrialNetwork::new(0, is_encrypted, 1450);
             let mut all = healthy(2);
             let connected: BTreeSet<_> = all.iter().map(|it| plan.listener(it)).collect();
             for peer in &mut all {

@@ -11,7 +11,7 @@ use flotilla_engine::{Error, Fleet};
 use flotilla_model::inventory::{Facts, NodeInfo};
 use flotilla_model::{ClusterId, NodeId};
 use flotilla_planner::overlay::{Program, SwitchImage};
-use flotilla_planner::requests::nodes::admission::{Member, provisional_name};
+use flotilla_planner::requests::nodes::admission::{DesiredNode, provisional_name};
 use flotilla_protocol::port_check::{Request, Response, Setup};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use crate::hosts;
 use crate::overlay::Trial;
-use crate::overlay_plan::Plan;
+use crate::overlay_plan::TrialNetwork;
 use crate::paths::Peer;
 use crate::ports::{self, Port};
 use crate::probe::{self, Probe};
@@ -39,7 +39,7 @@ const ROUNDS: usize = 3;
 #[derive(Debug)]
 pub struct Survey {
     /// The engines.
-    pub members: Vec<Member>,
+    pub members: Vec<DesiredNode>,
     /// The node programs for each architecture.
     pub images: Vec<SwitchImage>,
     /// The MTU that overlay networks will have.
@@ -54,7 +54,7 @@ pub struct Survey {
 
 /// A host and what is known about it so far.
 struct Subject<'a> {
-    member: &'a Member,
+    member: &'a DesiredNode,
     /// `None` if its engine is unusable.
     facts: Option<Facts>,
     address: Option<Ipv4Addr>,
@@ -101,7 +101,7 @@ impl Survey {
         let checking = async {
             let peers = unless(&mut interrupted, self.check_paths(&mut subjects, peers)).await?;
             for is_encrypted in [false, true] {
-                let plan = Plan::new(run, is_encrypted, self.mtu);
+                let plan = TrialNetwork::new(run, is_encrypted, self.mtu);
                 let members = self.prepare_trial(&plan, &mut subjects, &peers).await;
                 let members = members
                     .filter_map(|it| Some((it.clone(), subjects[it.number].probe.as_ref()?)));
@@ -156,7 +156,7 @@ impl Survey {
     /// Returns the hosts that take part in a trial network. Those with a known fault do not, so that it is reported once.
     async fn prepare_trial<'a>(
         &self,
-        plan: &Plan,
+        plan: &TrialNetwork,
         subjects: &mut [Subject<'_>],
         peers: &'a [Peer],
     ) -> impl Iterator<Item = &'a Peer> + use<'a> {
@@ -180,7 +180,7 @@ impl Survey {
 }
 
 impl<'a> Subject<'a> {
-    async fn contact(member: &'a Member, fleet: &Fleet) -> Self {
+    async fn contact(member: &'a DesiredNode, fleet: &Fleet) -> Self {
         let endpoint = &member.endpoint;
         let sent = clock::now();
         let facts = fleet.contact(endpoint, &provisional_name(member)).await;
@@ -254,7 +254,7 @@ impl<'a> Subject<'a> {
     }
 
     /// Gives the host the program of the tunnel.
-    async fn import_agents(&mut self, survey: &Survey, plan: &Plan) -> Option<()> {
+    async fn import_agents(&mut self, survey: &Survey, plan: &TrialNetwork) -> Option<()> {
         let arch = &self.facts.as_ref()?.arch;
         let probe = self.probe.as_ref()?;
         let Some(program) = SwitchImage::for_node(&survey.images, Program::Agents, arch) else {
@@ -301,7 +301,7 @@ fn derive_addresses(subjects: &mut [Subject<'_>], fleet: &Fleet) {
     let others = subjects.iter().filter_map(|it| it.address.map(IpAddr::V4));
     let others: Vec<_> = others.collect();
     for subject in subjects {
-        let Member {
+        let DesiredNode {
             address, endpoint, ..
         } = subject.member;
         if let Some(facts) = &subject.facts

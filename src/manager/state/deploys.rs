@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::deploy::{
-    Acknowledged, ComposeService, FailedDeploy, Member, NewSuccessor, Role, failed_name,
+    Acknowledged, ComposeService, DeployMember, FailedDeploy, NewSuccessor, Role, failed_name,
     predecessor_name,
 };
 use flotilla_model::{ContainerId, Placement, RequestId};
@@ -53,7 +53,7 @@ pub enum DeployStep {
 }
 
 /// A placement with its part in a deploy.
-pub type Participant<'a> = (&'a Arc<Placement>, &'a Member);
+pub type Participant<'a> = (&'a Arc<Placement>, &'a DeployMember);
 
 impl Cluster {
     /// Returns true if any deploy is in progress.
@@ -94,7 +94,7 @@ impl Cluster {
 pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor) {
     let now = cluster.now;
     let member = |role| {
-        Box::new(Member {
+        Box::new(DeployMember {
             service: new.service.clone(),
             replica: new.replica.clone(),
             role,
@@ -145,7 +145,7 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
             store(
                 cluster,
                 placement,
-                Member {
+                DeployMember {
                     stops_first: true,
                     ..member
                 },
@@ -224,7 +224,12 @@ pub(super) fn notice_rollback(cluster: &mut Cluster, service: &ComposeService) -
 }
 
 /// Changes the number of unanswered stops. That is no progress, so a deploy whose stops keep failing times out.
-fn count_stops(cluster: &mut Cluster, mut placement: Placement, mut member: Member, change: i32) {
+fn count_stops(
+    cluster: &mut Cluster,
+    mut placement: Placement,
+    mut member: DeployMember,
+    change: i32,
+) {
     member.unanswered_stops = member.unanswered_stops.saturating_add_signed(change);
     placement.deploy = Some(Box::new(member));
     cluster.put(placement);
@@ -237,7 +242,7 @@ fn successors_of(cluster: &Cluster, service: &ComposeService) -> BTreeSet<Reques
     successors.map(|(placement, _)| placement.request).collect()
 }
 
-fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, Member)> {
+fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, DeployMember)> {
     let members = cluster
         .deploy_of(service)
         .filter(|(_, member)| member.is_undecided());
@@ -256,7 +261,7 @@ fn complete(cluster: &mut Cluster, service: &ComposeService) {
             });
         } else {
             let role = Role::Retired { has_failed: false };
-            store(cluster, placement, Member { role, ..member });
+            store(cluster, placement, DeployMember { role, ..member });
         }
     }
 }
@@ -284,7 +289,7 @@ fn restore_dependents(cluster: &mut Cluster, service: &ComposeService) {
             else {
                 continue;
             };
-            let restored = Member {
+            let restored = DeployMember {
                 replica: placement.name.clone(),
                 role: Role::Restored { must_start: true },
                 ..member.clone()
@@ -327,7 +332,7 @@ fn roll_back(
             rename(cluster, &mut placement, name);
         }
         let role = Role::Retired { has_failed: true };
-        store(cluster, placement, Member { role, ..member });
+        store(cluster, placement, DeployMember { role, ..member });
     }
     for (mut placement, member) in old {
         if unswapped.contains(&member.replica) {
@@ -347,7 +352,7 @@ fn roll_back(
         };
         placement.successor = None;
         rename(cluster, &mut placement, member.replica.clone());
-        store(cluster, placement, Member { role, ..member });
+        store(cluster, placement, DeployMember { role, ..member });
     }
     let failures = Arc::make_mut(&mut cluster.failed_deploys);
     if failures.len() >= MAX_FAILURES {
@@ -364,7 +369,7 @@ fn rename(cluster: &Cluster, placement: &mut Placement, name: String) {
     }
 }
 
-fn store(cluster: &mut Cluster, mut placement: Placement, mut member: Member) {
+fn store(cluster: &mut Cluster, mut placement: Placement, mut member: DeployMember) {
     // The cluster would restart an exclusive container.
     if placement.needs_fencing() && (member.must_stop() || member.is_retired()) {
         placement.restarts.is_stopped = true;

@@ -62,6 +62,7 @@ pub mod rules;
 pub mod services;
 
 pub use flotilla_protocol::{
-    Client, Configuration, Device, Member, Peer, Problem, Report, Resolution, SingleLabels, Subnet,
-    SwitchRequest, Upstream, VirtualAddress, Zone, clients, configuration, port_check, subnet,
+    Client, Configuration, Device, NetworkMember, Peer, Problem, Report, Resolution, SingleLabels,
+    Subnet, SwitchRequest, Upstream, VirtualAddress, Zone, clients, configuration, port_check,
+    subnet,
 };

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::{Client, Configuration, Member, SingleLabels, Subnet, Upstream, VirtualAddress};
+use crate::{Client, Configuration, NetworkMember, SingleLabels, Subnet, Upstream, VirtualAddress};
 
 /// The maximum number of addresses in [`Names::unlisted`].
 const MAX_UNLISTED: usize = 1024;
@@ -144,7 +144,7 @@ impl Table {
     fn new(
         network: &str,
         blocks: Vec<Subnet>,
-        members: &[Member],
+        members: &[NetworkMember],
         services: &[VirtualAddress],
     ) -> Self {
         let mut by_name = index_members(members, false);
@@ -167,7 +167,7 @@ impl Table {
 }
 
 /// Indexes either the healthy or the unhealthy containers by name.
-fn index_members(members: &[Member], healthy: bool) -> BTreeMap<String, Vec<Ipv4Addr>> {
+fn index_members(members: &[NetworkMember], healthy: bool) -> BTreeMap<String, Vec<Ipv4Addr>> {
     let mut by_name: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.healthy == healthy) {
         for name in &member.names {

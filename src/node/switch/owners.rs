@@ -7,7 +7,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::configuration::Member;
+use crate::configuration::NetworkMember;
 use crate::{Configuration, Subnet};
 
 /// The end of an address, and a hash of its container's identity.
@@ -60,14 +60,14 @@ pub fn remove(configuration: &mut Configuration, gone: &[Ipv4Addr]) {
 }
 
 /// Returns the short ID among a member's names. The first name is the container's, which a deploy changes while it serves.
-fn identity(member: &Member) -> &str {
+fn identity(member: &NetworkMember) -> &str {
     let is_short_id =
         |name: &&String| name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let short_id = member.names.iter().skip(1).find(is_short_id);
     short_id.or(member.names.first()).map_or("", String::as_str)
 }
 
-fn entry(member: &Member) -> Entry {
+fn entry(member: &NetworkMember) -> Entry {
     let step = |hash: u16, byte| hash.wrapping_mul(251).wrapping_add(u16::from(byte));
     let [.., third, fourth] = member.address.octets();
     let [high, low] = identity(member).bytes().fold(0, step).to_be_bytes();

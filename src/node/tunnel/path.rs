@@ -40,7 +40,7 @@ pub(crate) enum Route {
 
 /// What to send to a peer.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct SendPlan {
     pub(crate) pings: Vec<(Route, Probe)>,
     /// The routes for a handshake initiation.
     pub(crate) handshake: Vec<Route>,
@@ -118,8 +118,13 @@ impl Path {
     }
 
     /// Returns what is due. `relays` are the peers with a working direct route.
-    pub(crate) fn plan(&mut self, needs_session: bool, relays: &[NodeId], now: Duration) -> Plan {
-        let mut plan = Plan::default();
+    pub(crate) fn plan(
+        &mut self,
+        needs_session: bool,
+        relays: &[NodeId],
+        now: Duration,
+    ) -> SendPlan {
+        let mut plan = SendPlan::default();
         if !has_elapsed(self.last_ping, self.interval(needs_session, now), now) {
             return plan;
         }

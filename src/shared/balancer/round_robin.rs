@@ -40,12 +40,12 @@ impl From<&protocol::Backend> for Backend {
 /// The backends of one port. `T` holds the connection details of each.
 #[derive(Debug)]
 pub(super) struct RoundRobin<T> {
-    all: Vec<Member<T>>,
+    all: Vec<RotationEntry<T>>,
     next: usize,
 }
 
 #[derive(Debug)]
-struct Member<T> {
+struct RotationEntry<T> {
     backend: Backend,
     target: T,
     /// The end of its ejection, if it has failed.
@@ -84,7 +84,7 @@ impl<T: Clone> RoundRobin<T> {
                 .find(|old| old.backend.container == backend.container)?
                 .ejected_until
         };
-        let members = backends.into_iter().map(|(backend, target)| Member {
+        let members = backends.into_iter().map(|(backend, target)| RotationEntry {
             ejected_until: ejected_until(&backend),
             backend,
             target,
@@ -115,7 +115,7 @@ impl<T: Clone> RoundRobin<T> {
     /// Returns the next healthy, reachable backend. Cheaper than [`Self::next`], which orders all of them.
     pub(super) fn first(&mut self, now: Instant, is_up: impl Fn(&T) -> bool) -> Option<T> {
         let from = self.next.checked_rem(self.all.len())?;
-        let is_good = |one: &Member<T>| {
+        let is_good = |one: &RotationEntry<T>| {
             one.backend.is_healthy
                 && one.ejected_until.is_none_or(|until| until <= now)
                 && is_up(&one.target)
@@ -134,7 +134,8 @@ impl<T: Clone> RoundRobin<T> {
 
     /// Returns the targets whose ejection ends in this period.
     pub(super) fn returning_in(&self, period: Range<Instant>) -> Vec<T> {
-        let returns = |one: &&Member<T>| one.ejected_until.is_some_and(|end| period.contains(&end));
+        let returns =
+            |one: &&RotationEntry<T>| one.ejected_until.is_some_and(|end| period.contains(&end));
         self.all
             .iter()
             .filter(returns)

@@ -23,7 +23,7 @@ pub struct ComposeService {
 
 /// A container's part in a deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct DeployMember {
     /// The service that is being deployed.
     pub service: ComposeService,
     /// The replica's name, such as `shop-web-1`. It passes from the predecessor to the successor.
@@ -87,17 +87,17 @@ pub enum Acknowledged {
 /// How a new container joins a deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSuccessor {
-    /// See [`Member::service`].
+    /// See [`DeployMember::service`].
     pub service: ComposeService,
-    /// See [`Member::replica`].
+    /// See [`DeployMember::replica`].
     pub replica: String,
     /// The container that it replaces. An additional replica has none.
     pub replaces: Option<RequestId>,
     /// True if that container is running.
     pub is_replaced_running: bool,
-    /// See [`Member::stopped_dependents`].
+    /// See [`DeployMember::stopped_dependents`].
     pub stopped_dependents: Vec<RequestId>,
-    /// See [`Member::stops_first`].
+    /// See [`DeployMember::stops_first`].
     pub stops_first: bool,
 }
 
@@ -121,7 +121,7 @@ pub struct FailedDeploy {
     pub at: Timestamp,
 }
 
-impl Member {
+impl DeployMember {
     /// Returns true until the deploy has succeeded or failed.
     pub const fn is_undecided(&self) -> bool {
         matches!(

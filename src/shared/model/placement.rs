@@ -6,7 +6,7 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::deploy::Member;
+use crate::deploy::DeployMember;
 use crate::generic::Counts;
 use crate::{
     BlobId, ContainerId, ContainerIngress, HealthRestarts, NetworkId, NodeId, OnNodeLoss,
@@ -73,7 +73,7 @@ pub struct Placement {
     pub successor: Option<RequestId>,
     /// Its part in a deploy, while that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deploy: Option<Box<Member>>,
+    pub deploy: Option<Box<DeployMember>>,
     /// The encrypted create spec, for recreating the container on another node.
     #[serde(rename = "recipe")]
     pub create_spec_id: Option<BlobId>,

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, Subnet, VirtualAddress};
+use crate::{NetworkMember, Subnet, VirtualAddress};
 
 /// The DNS part of a configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct Zone {
     pub network: String,
     /// Its running containers, on all nodes.
     #[serde(default)]
-    pub members: Vec<Member>,
+    pub members: Vec<NetworkMember>,
     /// Its services with a virtual IP.
     #[serde(default)]
     pub virtual_addresses: Vec<VirtualAddress>,

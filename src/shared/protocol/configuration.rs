@@ -53,7 +53,7 @@ pub struct Configuration {
     pub departed: Vec<Ipv4Addr>,
     /// The network's running containers, on all nodes.
     #[serde(default)]
-    pub members: Vec<Member>,
+    pub members: Vec<NetworkMember>,
     /// Addresses of containers with custom name servers. Used only for containers missing from [`Self::resolution`].
     #[serde(default)]
     pub own_servers: Vec<Ipv4Addr>,
@@ -146,7 +146,7 @@ pub struct Peer {
 
 /// A running container of the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct NetworkMember {
     /// Its address.
     pub address: Ipv4Addr,
     /// The container's name, followed by its aliases. Members may share aliases.

@@ -16,7 +16,7 @@ pub mod volume_files;
 
 pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
 pub use configuration::{
-    Configuration, Device, Member, Peer, Problem, Report, SwitchRequest, VirtualAddress,
+    Configuration, Device, NetworkMember, Peer, Problem, Report, SwitchRequest, VirtualAddress,
 };
 pub use subnet::Subnet;
 

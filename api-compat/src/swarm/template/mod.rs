@@ -34,12 +34,12 @@ use value::Value;
 #[error("template: expansion:{line}:{failure}")]
 pub struct TemplateError {
     line: usize,
-    failure: Failure,
+    failure: ErrorDetail,
 }
 
 /// The part of a [`TemplateError`] that follows the line number. It may quote the template.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum Failure {
+enum ErrorDetail {
     #[error(" {problem}")]
     Parse { problem: String },
     #[error("{column}: executing \"expansion\" at <{expression}>: {problem}")]
@@ -214,14 +214,14 @@ impl Context {
         };
         let nodes = parse::parse(text, &is_function).map_err(|malformed| {
             let line = line_and_column(text, malformed.at).0;
-            let failure = Failure::Parse {
+            let failure = ErrorDetail::Parse {
                 problem: malformed.problem,
             };
             TemplateError { line, failure }
         })?;
         run::run(&nodes, &self.root, &self.budget, lookup).map_err(|error| {
             let (line, column) = line_and_column(text, error.at);
-            let failure = Failure::Execution {
+            let failure = ErrorDetail::Execution {
                 column,
                 expression: error.expression,
                 problem: error.problem,

@@ -6,7 +6,7 @@ use fake_engine::Container;
 use flotilla_keeper_decisions::copies::Generation;
 use flotilla_keeper_decisions::grants::may_update;
 use flotilla_keeper_decisions::resume::{self, Stop};
-use flotilla_keeper_decisions::rounds::{Failure, Task};
+use flotilla_keeper_decisions::rounds::{RoundFailure, Task};
 use flotilla_protocol::keeper::{Configuration, Consistency, Primary};
 
 use super::disk::StandbyCopy;
@@ -76,9 +76,9 @@ impl Copying {
         process: &mut Process,
         node: &mut Node,
         others: &mut Keepers,
-    ) -> Result<bool, (Failure, String)> {
+    ) -> Result<bool, (RoundFailure, String)> {
         let now = others.now;
-        let other = |why| (Failure::Other, why);
+        let other = |why| (RoundFailure::Other, why);
         if !matches!(self.phase, Phase::Begin | Phase::Send) {
             self.held += STEP;
         }
@@ -104,7 +104,9 @@ impl Copying {
                 let stage = process.stage.clone();
                 let stage = stage.ok_or_else(|| other("the stage is gone".to_owned()))?;
                 let sent = self.send(stage, (&process.configuration, node), others);
-                return sent.map(|()| true).map_err(|why| (Failure::Transfer, why));
+                return sent
+                    .map(|()| true)
+                    .map_err(|why| (RoundFailure::Transfer, why));
             }
         };
         Ok(false)

@@ -7,7 +7,7 @@ use flotilla_assembly::{Assembly, Parts};
 use flotilla_ingress::Scope;
 use flotilla_model::encryption::{KEY_BYTES, Seal};
 use flotilla_planner::overlay::{Program, SwitchImage};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use flotilla_planner::scheduler::PullTo;
 use flotilla_planner::view;
 use flotilla_runtime::clock;
@@ -100,7 +100,7 @@ impl World {
         };
         let assembly = Assembly::open(parts).await.map_err(failed)?;
         let manager = &assembly.manager;
-        let members = self.hosts.iter().map(|host| Member {
+        let members = self.hosts.iter().map(|host| DesiredNode {
             endpoint: host.endpoint(),
             name: None,
             address: None,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use flotilla_model::SubnetLayout;
 use flotilla_planner::overlay::{Switch, bridge};
 use flotilla_protocol::configuration::{FORMAT, Path};
-use flotilla_protocol::{Configuration, Device, Member, Peer, Report, SwitchRequest};
+use flotilla_protocol::{Configuration, Device, NetworkMember, Peer, Report, SwitchRequest};
 use integration::lab::{EngineVersion, Host, Lab};
 use integration::wire::Wire;
 use integration::{http, wait};
@@ -189,7 +189,7 @@ impl<'lab> Joined<'lab> {
     pub(crate) fn name(&mut self, members: &str) -> Result<()> {
         let members = members.split_whitespace().map(|member| {
             let (names, address) = member.split_once('=').context("NAMES=ADDRESS")?;
-            Ok(Member {
+            Ok(NetworkMember {
                 address: address.parse()?,
                 names: names.split(',').map(str::to_owned).collect(),
                 healthy: true,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use flotilla_model::{BlobId, ContainerId, NodeId};
 use flotilla_planner::agents::ingress::{self, Draft, NodeConfiguration};
 use flotilla_planner::agents::lifecycle::{Goal, next_upgrade};
-use flotilla_planner::agents::{Configuration, Plan, keeper, sockets, tunnel};
+use flotilla_planner::agents::{AgentPlan, Configuration, keeper, sockets, tunnel};
 use flotilla_planner::view::View;
 use flotilla_protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_protocol::ingress::Certificate;
@@ -151,7 +151,7 @@ impl<'a> AgentPlanning<'a> {
         });
     }
 
-    fn plan_tunnels(&self, view: &View<'_>) -> Option<Plan> {
+    fn plan_tunnels(&self, view: &View<'_>) -> Option<AgentPlan> {
         let known = self.term.agents.known.lock();
         tunnel::plan(view, |node| {
             let newest = view
@@ -169,7 +169,7 @@ impl<'a> AgentPlanning<'a> {
         })
     }
 
-    fn plan_keepers(&self, view: &View<'_>) -> Plan {
+    fn plan_keepers(&self, view: &View<'_>) -> AgentPlan {
         let tracker = &self.term.agents;
         let statuses = tracker.keeper_statuses(view);
         let is_leaving = |node| {
@@ -179,7 +179,7 @@ impl<'a> AgentPlanning<'a> {
         keeper::plan(view, &statuses, &tracker.jobs.lock(), is_leaving)
     }
 
-    async fn plan_ingress(&mut self) -> Option<Plan> {
+    async fn plan_ingress(&mut self) -> Option<AgentPlan> {
         let draft = self.agents.core.view(Draft::of)?;
         let mut cached = std::mem::take(&mut self.certificates);
         let mut certificates = Vec::new();
@@ -210,7 +210,7 @@ impl<'a> AgentPlanning<'a> {
     }
 
     /// Sets the targets that differ from the plan.
-    fn update_targets(&self, view: &View<'_>, kind: Kind, mut plan: Plan) {
+    fn update_targets(&self, view: &View<'_>, kind: Kind, mut plan: AgentPlan) {
         let tracker = &self.term.agents;
         let needs_reports = kind == Kind::Ingress && tracker.needs_reports.swap(false, Relaxed);
         let nodes = concerned_nodes(view, kind, &plan);
@@ -255,7 +255,7 @@ impl<'a> AgentPlanning<'a> {
 }
 
 /// Returns the observable nodes that need an agent of this kind, or still have one or its key.
-fn concerned_nodes(view: &View<'_>, kind: Kind, plan: &Plan) -> BTreeSet<NodeId> {
+fn concerned_nodes(view: &View<'_>, kind: Kind, plan: &AgentPlan) -> BTreeSet<NodeId> {
     let present = view
         .inventory
         .switches

@@ -19,7 +19,7 @@ use flotilla_model::files::{
 use flotilla_model::{MissingBind, NodeId, TeamName};
 use flotilla_planner::deploys::keys;
 use flotilla_planner::files::placement::{self, Position};
-use flotilla_planner::files::sources::{Facts, Plan, Survey};
+use flotilla_planner::files::sources::{BindPlan, Facts, Survey};
 use flotilla_planner::files::{edits, stored};
 use flotilla_planner::scheduler::{CreateInput, Unplaceable};
 use flotilla_planner::sockets;
@@ -268,7 +268,7 @@ impl Containers {
     /// Completes the mounts with their uploads, or asks the client for those that are missing.
     async fn attach_or_request_uploads(
         &self,
-        plan: &mut Plan,
+        plan: &mut BindPlan,
         facts: &Facts<'_>,
         report: Option<&Report>,
         node: Option<NodeId>,
@@ -334,7 +334,7 @@ impl Containers {
     /// Adds warnings about the client's edits that the container will not get.
     async fn warn_of_edits(
         &self,
-        plan: &mut Plan,
+        plan: &mut BindPlan,
         report: &Report,
         team: Option<&TeamName>,
     ) -> Result<(), Error> {
@@ -365,7 +365,7 @@ impl Containers {
     async fn create_as_planned(
         &self,
         input: CreateInput<'_>,
-        plan: &Plan,
+        plan: &BindPlan,
     ) -> Result<Created, Error> {
         if plan.mounts.is_empty() {
             return self.create(input).await;
@@ -391,7 +391,7 @@ impl Containers {
     /// Creates the missing paths, and tells the client where its files are. A failure does not undo the create.
     async fn finish_plan(
         &self,
-        plan: &mut Plan,
+        plan: &mut BindPlan,
         facts: &Facts<'_>,
         report: Option<&Report>,
         created: &Created,

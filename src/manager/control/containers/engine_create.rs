@@ -21,7 +21,7 @@ use flotilla_planner::access::{check_inherited_labels, ownership};
 use flotilla_planner::disks::log_limit::with_log_limit;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::lookup::resolve;
-use flotilla_planner::requests::containers::retry::Failure;
+use flotilla_planner::requests::containers::retry::FailureCause;
 use flotilla_planner::scheduler::{self, Choice, CreateInput, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, networks, overlay, precedence};
 use flotilla_protocol::Subnet;
@@ -281,36 +281,38 @@ fn parsed(body: &[u8]) -> Result<Body<'_>, Error> {
 }
 
 /// Classifies the outcome of a create or start. Returns `None` for a success.
-pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<Failure> {
+pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<FailureCause> {
     Some(match outcome {
         Ok(reply) if reply.status.is_success() => return None,
-        Ok(reply) if reply.status.is_server_error() => Failure::Node,
-        Ok(_) if is_name_taken(outcome) => Failure::NameTaken,
-        Err(Error::Engine(error)) if error.is_transient() => Failure::Transient,
+        Ok(reply) if reply.status.is_server_error() => FailureCause::Node,
+        Ok(_) if is_name_taken(outcome) => FailureCause::NameTaken,
+        Err(Error::Engine(error)) if error.is_transient() => FailureCause::Transient,
         Err(
             Error::ImageTransferFailed {
                 is_transient: true, ..
             }
             | Error::ImageRemoved { .. },
-        ) => Failure::Transient,
+        ) => FailureCause::Transient,
         Err(Error::NetworkCreateFailed {
             lacks_addresses: true,
             ..
-        }) => Failure::NoAddresses,
-        Err(Error::NetworkCreateFailed { status, .. }) if status.is_server_error() => Failure::Node,
-        Err(Error::NoSuchPath { .. }) => Failure::NoPath,
+        }) => FailureCause::NoAddresses,
+        Err(Error::NetworkCreateFailed { status, .. }) if status.is_server_error() => {
+            FailureCause::Node
+        }
+        Err(Error::NoSuchPath { .. }) => FailureCause::NoPath,
         // Another node may get the image or files, and may not have the orphaned network or the name's former holder.
         Err(
             Error::ImageTransferFailed { .. }
             | Error::NameNotReleased { .. }
             | Error::FileTransferFailed(_)
             | Error::NetworkNotGone { .. },
-        ) => Failure::Node,
-        Err(Error::Commit(_) | Error::Late(_)) => Failure::Store,
-        Err(Error::Refused(Refusal::VolumeInstalling { .. })) => Failure::VolumeNotReady,
+        ) => FailureCause::Node,
+        Err(Error::Commit(_) | Error::Late(_)) => FailureCause::Store,
+        Err(Error::Refused(Refusal::VolumeInstalling { .. })) => FailureCause::VolumeNotReady,
         // This includes a node that became unresponsive while it created a network with a subnet: the subnet might cut
         // off the next node too.
-        Ok(_) | Err(_) => Failure::Permanent,
+        Ok(_) | Err(_) => FailureCause::Permanent,
     })
 }
 

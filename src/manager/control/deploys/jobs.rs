@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_engine::Host;
 use flotilla_model::ContainerId;
 use flotilla_model::Placement;
-use flotilla_model::deploy::{Member, Role};
+use flotilla_model::deploy::{DeployMember, Role};
 use flotilla_model::inventory::Container;
 use flotilla_planner::deploys::{DeployJob, outcome};
 use flotilla_runtime::clock;
@@ -107,7 +107,7 @@ impl Deploys {
         }
         let request = placement.request;
         let member = placement.deploy.as_deref();
-        let may_be_restored = member.is_some_and(Member::is_predecessor);
+        let may_be_restored = member.is_some_and(DeployMember::is_predecessor);
         if may_be_restored {
             // This is refused after a rollback.
             self.core
@@ -141,7 +141,7 @@ impl Deploys {
         &self,
         host: &Host,
         placement: &Placement,
-        member: &Member,
+        member: &DeployMember,
         container: &Container,
     ) -> Result<(), JobError> {
         let Some(defect) = outcome::defect(container) else {

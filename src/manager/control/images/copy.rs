@@ -32,7 +32,7 @@ const MAX_KNOWN_PATHS: usize = 2048;
 
 /// The side that failed, with the reason.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum CopyFailure {
     Source(SaveError),
     Target(Reason),
 }
@@ -55,15 +55,17 @@ pub(super) struct ImageCopy<'a> {
 }
 
 impl Copier {
-    pub(super) async fn copy(&self, copy: &ImageCopy<'_>) -> Result<(), Failure> {
+    pub(super) async fn copy(&self, copy: &ImageCopy<'_>) -> Result<(), CopyFailure> {
         match self.attempt(copy, &self.saves).await {
             // Nobody can join the reads of other `Saves`.
-            Err(Failure::Source(SaveError::Dropped)) => self.attempt(copy, &Arc::default()).await,
+            Err(CopyFailure::Source(SaveError::Dropped)) => {
+                self.attempt(copy, &Arc::default()).await
+            }
             outcome => outcome,
         }
     }
 
-    async fn attempt(&self, copy: &ImageCopy<'_>, saves: &Arc<Saves>) -> Result<(), Failure> {
+    async fn attempt(&self, copy: &ImageCopy<'_>, saves: &Arc<Saves>) -> Result<(), CopyFailure> {
         if let Some(selection) = self.select(copy).await {
             let mut filter = Filter::new(selection);
             let outcome = copy.stream(saves, Some(&mut filter)).await;
@@ -72,7 +74,7 @@ impl Copier {
                 Ok(()) if copy.is_complete(filter.selection().layers()).await => return Ok(()),
                 Ok(()) => "the node lacks some of the omitted layers".to_owned(),
                 // The node may have lost the shared layers meanwhile.
-                Err(Failure::Target(why)) if !why.is_transient => why.text,
+                Err(CopyFailure::Target(why)) if !why.is_transient => why.text,
                 Err(failure) => return Err(failure),
             };
             tracing::info!(why, "sending the whole image");
@@ -139,10 +141,14 @@ impl Copier {
 
 impl ImageCopy<'_> {
     /// Reads the archive and loads it, through a filter if there is one.
-    async fn stream(&self, saves: &Arc<Saves>, filter: Option<&mut Filter>) -> Result<(), Failure> {
+    async fn stream(
+        &self,
+        saves: &Arc<Saves>,
+        filter: Option<&mut Filter>,
+    ) -> Result<(), CopyFailure> {
         let mut save = saves.open(&self.origin);
         // The target is not disturbed if the source refuses.
-        let first = save.next().await.map_err(Failure::Source)?;
+        let first = save.next().await.map_err(CopyFailure::Source)?;
         let (output, body) = channel_body::channel(1);
         let sending = async {
             self.send(saves, (save, first), filter, &output).await?;
@@ -152,7 +158,7 @@ impl ImageCopy<'_> {
         tokio::select! {
             biased;
             failed = sending => failed,
-            loaded = load(self.target, body) => loaded.map_err(Failure::Target),
+            loaded = load(self.target, body) => loaded.map_err(CopyFailure::Target),
         }
     }
 
@@ -163,7 +169,7 @@ impl ImageCopy<'_> {
         (mut save, mut part): (Save, Option<Bytes>),
         mut filter: Option<&mut Filter>,
         output: &channel_body::Sender,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CopyFailure> {
         loop {
             let is_end = part.is_none();
             let parts = match (&mut filter, part) {
@@ -173,7 +179,7 @@ impl ImageCopy<'_> {
             };
             // The target may understand an archive that the filter does not.
             let unreadable = |why: std::io::Error| Reason::permanent(why.to_string());
-            for bytes in parts.map_err(unreadable).map_err(Failure::Target)? {
+            for bytes in parts.map_err(unreadable).map_err(CopyFailure::Target)? {
                 self.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 if output.send(Some(bytes)).await.is_err() {
                     return Ok(());
@@ -185,7 +191,7 @@ impl ImageCopy<'_> {
             if is_end {
                 save = saves.open(&self.origin);
             }
-            part = save.next().await.map_err(Failure::Source)?;
+            part = save.next().await.map_err(CopyFailure::Source)?;
         }
     }
 

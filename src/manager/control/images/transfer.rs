@@ -39,7 +39,7 @@ use raft_store::watch;
 use tokio::sync::Semaphore;
 
 use super::Images;
-use super::copy::{Copier, Failure, ImageCopy};
+use super::copy::{Copier, CopyFailure, ImageCopy};
 use super::saves::{Origin, SaveError};
 use crate::Error;
 
@@ -250,10 +250,10 @@ impl Images {
                         host.info.name
                     )),
                 },
-                Err(Failure::Source(SaveError::Source(why))) => why,
-                Err(Failure::Source(dropped)) => Reason::transient(dropped.to_string()),
+                Err(CopyFailure::Source(SaveError::Source(why))) => why,
+                Err(CopyFailure::Source(dropped)) => Reason::transient(dropped.to_string()),
                 // The target failed, so another source would not help.
-                Err(Failure::Target(why)) => {
+                Err(CopyFailure::Target(why)) => {
                     reasons.push(why);
                     break;
                 }
@@ -270,8 +270,8 @@ impl Images {
         image: &Image,
         target: &Host,
         sent: &AtomicU64,
-    ) -> Result<(), Failure> {
-        let gone = || Failure::Source(Reason::permanent("it no longer has the image").into());
+    ) -> Result<(), CopyFailure> {
+        let gone = || CopyFailure::Source(Reason::permanent("it no longer has the image").into());
         let origin = Origin {
             host: Arc::clone(source),
             id: image.id.clone(),
@@ -287,7 +287,7 @@ impl Images {
         let late = || format!("it took longer than {}h", TRANSFER_TIMEOUT.as_secs() / 3600);
         tokio::time::timeout(TRANSFER_TIMEOUT, self.transfers.copier.copy(&copy))
             .await
-            .unwrap_or_else(|_| Err(Failure::Target(Reason::permanent(late()))))
+            .unwrap_or_else(|_| Err(CopyFailure::Target(Reason::permanent(late()))))
     }
 
     /// Returns the name to pull the image by: a digest in a registry that responds.

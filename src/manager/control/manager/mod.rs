@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_model::{ClusterId, ManagerId};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use flotilla_planner::view::{Settings, View};
 use flotilla_runtime::wait::either;
 use flotilla_state::Cluster;
@@ -180,7 +180,7 @@ impl Manager {
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
     /// engine has responded or failed, so duplicate host names are numbered in the order of `given`, and the first
     /// client sees the containers of all responsive engines.
-    pub fn connect_nodes(self: &Arc<Self>, given: Vec<Member>) -> BoxFuture<'_, ()> {
+    pub fn connect_nodes(self: &Arc<Self>, given: Vec<DesiredNode>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let tasks = &self.core.tasks;
             let nodes = || Arc::clone(&self.nodes);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flotilla_engine::Contact;
 use flotilla_model::inventory::Facts;
 use flotilla_model::{Endpoint, TeamName};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use futures_util::future::join_all;
 
 use super::Nodes;
@@ -75,7 +75,7 @@ impl Nodes {
     /// Returns the facts of a new engine, unless another cluster manages it or that cannot be checked.
     pub(super) async fn unless_managed(
         &self,
-        member: &Member,
+        member: &DesiredNode,
         engine: Contact,
         timeout: Duration,
     ) -> Result<Facts, Obstacle> {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::{Endpoint, Node, NodeId};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use flotilla_state::{Command, Refusal};
 use futures_util::future::BoxFuture;
 
@@ -47,7 +47,7 @@ impl Nodes {
                 .await?;
             tracing::info!(node = %name, engine = endpoint.shown(), "node has a new endpoint");
             self.core.fleet.remove(&id).await;
-            self.resume(id, &Member::at(endpoint.clone()), Ok(facts), resolved);
+            self.resume(id, &DesiredNode::at(endpoint.clone()), Ok(facts), resolved);
             self.core.fleet.set_join_error(endpoint, None);
             drop(joining);
             if let Some(host) = self.core.fleet.host(&id) {

@@ -10,7 +10,7 @@ use flotilla_engine::{Absence, Contact, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
 use flotilla_model::{Endpoint, Key, NO_NODES, NetworkId, NodeId, NodeName};
 use flotilla_planner::reconcile::engine_facts;
-use flotilla_planner::requests::nodes::admission::{self, Member};
+use flotilla_planner::requests::nodes::admission::{self, DesiredNode};
 use flotilla_planner::requests::nodes::bootstrap::contacts;
 use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
@@ -37,7 +37,7 @@ pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
-    pub(crate) async fn connect_all(self: &Arc<Self>, given: Vec<Member>) {
+    pub(crate) async fn connect_all(self: &Arc<Self>, given: Vec<DesiredNode>) {
         let (contacts, notices) = contacts(&self.core.cluster(), given);
         for notice in notices {
             tracing::warn!("{notice}");
@@ -107,7 +107,7 @@ impl Nodes {
     /// was removed.
     pub fn add_node<'a>(
         &'a self,
-        member: &'a Member,
+        member: &'a DesiredNode,
         labels: BTreeMap<String, String>,
     ) -> BoxFuture<'a, Result<NodeId, Error>> {
         Box::pin(async move {
@@ -258,7 +258,7 @@ impl Nodes {
     pub(super) fn resume(
         &self,
         id: NodeId,
-        member: &Member,
+        member: &DesiredNode,
         contacted: Result<Facts, Obstacle>,
         resolved: Option<IpAddr>,
     ) {
@@ -304,7 +304,7 @@ impl Nodes {
     }
 
     /// Adds an engine of the configuration, now or as soon as it responds.
-    async fn join(self: &Arc<Self>, member: Member, contacted: Result<Facts, Obstacle>) {
+    async fn join(self: &Arc<Self>, member: DesiredNode, contacted: Result<Facts, Obstacle>) {
         if self.try_join(&member, contacted).await.is_break() {
             return;
         }
@@ -313,7 +313,7 @@ impl Nodes {
         self.core.tasks.spawn_until_stopped(span, joining);
     }
 
-    async fn retry_registration(self: Arc<Self>, member: Member) {
+    async fn retry_registration(self: Arc<Self>, member: DesiredNode) {
         // The first contact may only have been slow.
         let mut timeout = CLAIM_TIMEOUT;
         loop {
@@ -333,7 +333,7 @@ impl Nodes {
     /// another attempt is due.
     async fn try_join(
         &self,
-        member: &Member,
+        member: &DesiredNode,
         contacted: Result<Facts, Obstacle>,
     ) -> ControlFlow<()> {
         let joining = self.membership_lock.lock().await;
@@ -370,7 +370,7 @@ impl Nodes {
     }
 
     /// Contacts an engine for the first time.
-    pub(super) async fn contact_engine(&self, member: &Member) -> Result<Contact, Obstacle> {
+    pub(super) async fn contact_engine(&self, member: &DesiredNode) -> Result<Contact, Obstacle> {
         let name = admission::provisional_name(member);
         let contact = self.core.fleet.connect(&member.endpoint, &name);
         contact.await.map_err(Obstacle::Unreachable)
@@ -389,7 +389,7 @@ impl Nodes {
     async fn add_engine(
         &self,
         _joining: &MutexGuard<'_, ()>,
-        member: &Member,
+        member: &DesiredNode,
         facts: Facts,
         labels: BTreeMap<String, String>,
     ) -> Result<NodeId, Error> {
@@ -463,7 +463,7 @@ fn absence(cluster: &Cluster, node: NodeId, since: Timestamp, reason: String) ->
 }
 
 /// Returns how long a manager waits for its first contact with a known node, before it takes the node for down.
-pub(super) const fn start_timeout(member: &Member) -> Duration {
+pub(super) const fn start_timeout(member: &DesiredNode) -> Duration {
     match member.endpoint {
         Endpoint::Ssh { .. } => SSH_START_TIMEOUT,
         Endpoint::Unix(_) | Endpoint::Tcp { .. } => START_TIMEOUT,

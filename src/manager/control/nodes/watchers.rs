@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Endpoint, Node, NodeId, Placement};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use flotilla_state::{Cause, Cluster, Tombstone, cancelled_moves, changes, deferred};
 
 use super::Nodes;
@@ -192,7 +192,7 @@ impl Nodes {
                 return;
             }
         };
-        let member = Member::at(endpoint);
+        let member = DesiredNode::at(endpoint);
         let (contacted, address) = tokio::join!(
             biased;
             tokio::time::timeout(start_timeout(&member), self.contact_engine(&member)),

@@ -7,7 +7,7 @@ use flotilla_model::revision::{Author, ProjectKey};
 use flotilla_model::{RequestId, Service, ServiceId};
 use flotilla_planner::rollouts::pre_deploy::{self, Next};
 use flotilla_planner::rollouts::progress::{self, Verdict};
-use flotilla_planner::rollouts::{Failure, images};
+use flotilla_planner::rollouts::{RolloutFailure, images};
 use flotilla_runtime::clock;
 use flotilla_state::projects::{PreDeployStep, Rollout, RolloutStep};
 use flotilla_state::{Cluster, Command};
@@ -98,7 +98,7 @@ impl Projects {
     }
 
     /// Returns the reason for a failure, with the end of its container's log.
-    pub async fn explain(&self, failure: Failure) -> String {
+    pub async fn explain(&self, failure: RolloutFailure) -> String {
         let fleet = &self.core.fleet;
         let found = failure
             .container

@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the first task has to run after its signal before the others get theirs.
 const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
-type Plan = BTreeMap<ServiceId, RotatedService>;
+type RotatedServices = BTreeMap<ServiceId, RotatedService>;
 
 impl Services {
     /// Replaces the data of a secret or config. Services receive it through a rolling update, or in place with
@@ -100,7 +100,7 @@ impl Services {
     /// Returns a sentence for each task that was not reached. Fails if the new data has ended a task.
     async fn reload_services(
         &self,
-        plan: &Plan,
+        plan: &RotatedServices,
         new: &NewFile,
         signal: &str,
         is_repeated: bool,
@@ -255,7 +255,7 @@ fn check_has_file(cluster: &Cluster, task: &Task, file: FileId) -> Result<(), Er
     }
 }
 
-fn rotated_by(plan: &Plan, by: RotatedBy) -> impl Iterator<Item = ServiceId> {
+fn rotated_by(plan: &RotatedServices, by: RotatedBy) -> impl Iterator<Item = ServiceId> {
     plan.iter()
         .filter(move |(_, one)| one.by == by)
         .map(|(id, _)| *id)

@@ -31,7 +31,7 @@ const ERROR_MAX_CHARS: usize = 400;
 
 /// The latest of a host's consecutive failed orders.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct FailedOrder {
     host: String,
     error: String,
     attempts: usize,
@@ -45,7 +45,7 @@ pub(super) fn backoff(attempts: usize) -> Duration {
     Duration::from_secs(BACKOFF[attempts.clamp(1, BACKOFF.len()) - 1])
 }
 
-impl Failure {
+impl FailedOrder {
     /// Returns the recorded failure of a host, unless its services have changed since.
     pub(super) fn recorded(cluster: &Cluster, wanted: &AcmeHost, inputs: &str) -> Option<Self> {
         let config = cluster.file_named(Kind::Config, &name(wanted))?;
@@ -124,13 +124,13 @@ impl Failure {
 pub fn certificate_failures(cluster: &Cluster) -> Vec<String> {
     let configs = cluster.files_by_prefix(Kind::Config, "acme-");
     let warning = |config: &ServiceFile| {
-        let Failure {
+        let FailedOrder {
             host,
             error,
             attempts,
             retry_at,
             ..
-        } = Failure::of_config(config)?;
+        } = FailedOrder::of_config(config)?;
         Some(format!(
             "WARNING: the ACME certificate order for {host} failed (attempt {attempts}): {error}. The next attempt is at \
              {retry_at}; to retry now, run `docker config rm {}`",
@@ -149,7 +149,7 @@ pub(super) async fn remove_stale(manager: &Manager, due: &BTreeMap<AcmeHost, Str
     let configs = manager.cluster().files_by_prefix(Kind::Config, "acme-");
     for config in configs {
         if !current.contains(&config.name)
-            && Failure::of_config(&config).is_some()
+            && FailedOrder::of_config(&config).is_some()
             && let Err(error) = manager
                 .services
                 .remove_file(config.id, &Caller::local())
@@ -175,12 +175,12 @@ mod tests {
         let mut times = Vec::new();
         for _ in 0..12 {
             times.push(now.as_second());
-            let failure = Failure::after(stored.as_ref(), "a.test", "", "no\nroute", now);
+            let failure = FailedOrder::after(stored.as_ref(), "a.test", "", "no\nroute", now);
             assert!(failure.blocks(now) && !failure.blocks(failure.retry_at));
             assert!(!failure.blocks(now - Duration::from_hours(2)));
             assert_eq!(failure.error, "no route");
             now = failure.retry_at;
-            stored = Failure::of_labels(&failure.labels());
+            stored = FailedOrder::of_labels(&failure.labels());
             assert_eq!(stored, Some(failure));
         }
         assert_eq!(times.iter().filter(|second| **second < 3600).count(), 4);

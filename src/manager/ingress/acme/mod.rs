@@ -29,7 +29,7 @@ use instant_acme::{
 };
 use jiff::Timestamp;
 
-use self::failures::{Failure, backoff};
+use self::failures::{FailedOrder, backoff};
 
 pub use self::failures::certificate_failures;
 pub use self::renewal::validity as certificate_validity;
@@ -105,7 +105,7 @@ impl Timers {
             .retain(|wanted, (_, until)| is_running(*until) || due.contains_key(wanted));
         for (wanted, inputs) in due {
             let timer = self.orders.get(wanted).copied();
-            let previous = Failure::recorded(&manager.cluster(), wanted, inputs);
+            let previous = FailedOrder::recorded(&manager.cluster(), wanted, inputs);
             if timer.is_some_and(|(_, until)| is_running(until))
                 || previous.as_ref().is_some_and(|it| it.blocks(clock::now()))
                 || manager.leader() != Leader::Me
@@ -119,7 +119,7 @@ impl Timers {
                     let why = format!("{error:#}");
                     tracing::warn!(%host, %directory, %why, "certificate order failed: the host name must point to port 80 of a manager or a node");
                     let failure =
-                        Failure::after(previous.as_ref(), host, inputs, &why, clock::now());
+                        FailedOrder::after(previous.as_ref(), host, inputs, &why, clock::now());
                     match failure.store(manager, wanted).await {
                         Ok(()) => continue,
                         Err(error) => {

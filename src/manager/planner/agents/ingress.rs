@@ -16,7 +16,7 @@ use flotilla_protocol::ingress::{
     Certificate, CertificateName, Configuration, Node, Port, PortId, RoutesVersion, ShortId, Tls,
 };
 
-use super::{Plan, hash};
+use super::{AgentPlan, hash};
 use crate::overlay::Program;
 use crate::view::services::nodes_needing_port;
 use crate::view::{View, overlay};
@@ -147,7 +147,7 @@ impl Draft {
         certificates: Vec<Certificate>,
         manager_key: PublicKey,
         former_keys: Vec<PublicKey>,
-    ) -> Plan {
+    ) -> AgentPlan {
         if self.needs_relay {
             self.shared.former_manager_keys = former_keys;
         }

@@ -11,7 +11,7 @@ use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
 use flotilla_state::{protection, superseded, volume_holds};
 
-use super::Plan;
+use super::AgentPlan;
 use super::ingress::remote_address;
 use crate::protection::{
     Statuses, check_interval, consistency, copies, has_keeper, pause_groups, whereabouts,
@@ -40,7 +40,7 @@ pub fn plan(
     statuses: &Statuses,
     jobs: &Jobs,
     is_leaving: impl Fn(NodeId) -> bool,
-) -> Plan {
+) -> AgentPlan {
     let mut draft = Draft::default();
     add_volumes(view, statuses, &mut draft);
     add_unattended(view, is_leaving, &mut draft);

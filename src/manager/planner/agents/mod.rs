@@ -29,7 +29,7 @@ pub use self::report::{REPORT_REQUEST, Report, Status, reports};
 pub use self::traffic::NodeTraffic;
 
 /// The nodes that need an agent of one kind, each with its configuration.
-pub type Plan = BTreeMap<NodeId, Configuration>;
+pub type AgentPlan = BTreeMap<NodeId, Configuration>;
 
 /// The configuration of one agent.
 #[derive(Debug, Clone)]

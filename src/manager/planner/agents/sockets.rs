@@ -6,10 +6,10 @@ use flotilla_model::NodeId;
 use flotilla_protocol::sockets;
 use flotilla_state::Cluster;
 
-use super::{Configuration, Plan};
+use super::{AgentPlan, Configuration};
 
 /// Returns the plan.
-pub fn plan(cluster: &Cluster) -> Plan {
+pub fn plan(cluster: &Cluster) -> AgentPlan {
     let mut nodes = BTreeMap::<_, sockets::Configuration>::new();
     for (node, scope) in cluster.scoped_sockets() {
         nodes.entry(*node).or_default().scopes.insert(scope.name());

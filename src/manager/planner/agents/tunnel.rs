@@ -9,14 +9,14 @@ use flotilla_protocol::Subnet;
 use flotilla_protocol::agent::Kind;
 use flotilla_protocol::tunnel::{self, Configuration, PORT, Peer};
 
-use super::Plan;
+use super::AgentPlan;
 use crate::view::{View, overlay};
 
 /// Returns the plan, or `None` while the addresses of some nodes are unknown. `acknowledged` returns what a node's tunnel has applied.
 pub fn plan<'a>(
     view: &View<'_>,
     acknowledged: impl Fn(NodeId) -> Option<&'a Configuration>,
-) -> Option<Plan> {
+) -> Option<AgentPlan> {
     let mut members: BTreeMap<NodeId, Vec<tunnel::Network>> = BTreeMap::new();
     for network in view.cluster.networks().filter(|it| it.is_encrypted()) {
         let addresses = addresses(view, network)?;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use flotilla_model::deploy::{Member, Role, replica_of_predecessor};
+use flotilla_model::deploy::{DeployMember, Role, replica_of_predecessor};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Key, Placement};
 use flotilla_state::{Command, DeployStep};
@@ -94,7 +94,7 @@ pub(crate) fn rename(
 fn on_reachable_node(
     view: &View<'_>,
     placement: &Placement,
-    member: &Member,
+    member: &DeployMember,
     container: &Container,
 ) -> Option<Action> {
     let is_running = container.state.is_up();
@@ -122,7 +122,7 @@ fn on_reachable_node(
     }
 }
 
-fn on_lost_node(view: &View<'_>, placement: &Placement, member: &Member) -> Vec<Action> {
+fn on_lost_node(view: &View<'_>, placement: &Placement, member: &DeployMember) -> Vec<Action> {
     let request = placement.request;
     let is_off = view
         .cluster
@@ -172,7 +172,7 @@ pub(crate) fn waits_for_successor(view: &View<'_>, placement: &Placement) -> boo
     })
 }
 
-fn has_failed_successor(view: &View<'_>, member: &Member) -> bool {
+fn has_failed_successor(view: &View<'_>, member: &DeployMember) -> bool {
     let mut others = view.cluster.deploy_of(&member.service);
     others.any(|(_, other)| other.role == Role::Retired { has_failed: true })
 }

@@ -4,7 +4,7 @@
 
 use api_compat::json::view::View as Json;
 use flotilla_model::Placement;
-use flotilla_model::deploy::{ComposeService, Member, Role};
+use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::history::LogLine;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_state::{Command, DeployStep, Participant};
@@ -131,7 +131,7 @@ fn successors<'a>(members: &[Participant<'a>]) -> impl Iterator<Item = Participa
         .filter(|(_, member)| member.is_successor())
 }
 
-fn is_ready(view: &View<'_>, placement: &Placement, member: &Member) -> bool {
+fn is_ready(view: &View<'_>, placement: &Placement, member: &DeployMember) -> bool {
     let (
         Role::Successor {
             running_since: Some(since),
@@ -176,14 +176,14 @@ fn missed_replica(
     members: &[Participant<'_>],
 ) -> Option<String> {
     let version_of = |container: &Container| version(|label| container.label(label));
-    let versions = |has_role: fn(&Member) -> bool| -> Vec<Version> {
+    let versions = |has_role: fn(&DeployMember) -> bool| -> Vec<Version> {
         let selected = members.iter().filter(|(_, member)| has_role(member));
         let containers =
             selected.filter_map(|(placement, _)| view.inventory.get(&placement.container?));
         containers.map(|container| version_of(container)).collect()
     };
-    let old = versions(Member::is_predecessor);
-    let new = versions(Member::is_successor);
+    let old = versions(DeployMember::is_predecessor);
+    let new = versions(DeployMember::is_successor);
     let missed = running_replicas(view, service)
         .into_iter()
         .find(|container| {

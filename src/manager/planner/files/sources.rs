@@ -51,7 +51,7 @@ pub struct Survey {
 
 /// The outcome for all binds of a container.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct BindPlan {
     /// The binds that the cluster serves, still without their versions.
     pub mounts: Vec<FileMount>,
     /// The binds whose sources the engine creates.
@@ -120,8 +120,8 @@ impl Facts<'_> {
     }
 
     /// Decides about each bind.
-    pub fn plan(&self, survey: &Survey) -> Result<Plan, ApiError> {
-        let mut plan = Plan::default();
+    pub fn plan(&self, survey: &Survey) -> Result<BindPlan, ApiError> {
+        let mut plan = BindPlan::default();
         for bind in self.binds {
             if let Some(data) = self.stored(bind) {
                 plan.mounts.push(data.mount(bind));
@@ -187,7 +187,12 @@ impl Facts<'_> {
     }
 
     /// Decides about a source that no reachable node has.
-    fn plan_missing(&self, bind: &Bind, survey: &Survey, plan: &mut Plan) -> Result<(), ApiError> {
+    fn plan_missing(
+        &self,
+        bind: &Bind,
+        survey: &Survey,
+        plan: &mut BindPlan,
+    ) -> Result<(), ApiError> {
         use SourceKind as Kind;
         let source = &bind.source;
         let refuse = |why: &str| {
@@ -304,7 +309,7 @@ impl Facts<'_> {
     }
 
     /// Mounts the data inside a writable directory, which has volumes of its own.
-    fn add_nested_data(&self, plan: &mut Plan, survey: &Survey) {
+    fn add_nested_data(&self, plan: &mut BindPlan, survey: &Survey) {
         for outer in plan
             .mounts
             .clone()

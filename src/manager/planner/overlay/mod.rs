@@ -20,7 +20,7 @@ pub(crate) use image::ENTRYPOINT;
 pub use image::{InvalidExecutable, Program, SwitchImage};
 pub(crate) use problems::problem;
 pub use problems::{mark_unreachable, problems, warnings};
-pub use resolution::{Attached, Attachment, Plan, switch_resolver_count};
+pub use resolution::{Attached, Attachment, ResolutionPlan, switch_resolver_count};
 pub use response::ConfigResponse;
 pub use status::SwitchStatus;
 pub use switch::{Switch, UPLINK, redirect_body};

@@ -36,7 +36,7 @@ pub struct Attached<'a> {
 
 /// How a container resolves names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct ResolutionPlan {
     /// The index of the overlay whose switch is the container's resolver.
     pub resolver: usize,
     /// Where that switch sends other queries.
@@ -55,7 +55,7 @@ pub fn switch_resolver_count(own_servers: usize) -> usize {
 
 impl Attached<'_> {
     /// Returns the container's plan, or `None` if it is in no overlay.
-    pub fn plan(&self) -> Option<Plan> {
+    pub fn plan(&self) -> Option<ResolutionPlan> {
         let first = self.dns.switches.first();
         match first.and_then(|switch| self.overlay_of(*switch)) {
             Some(resolver) => Some(self.through_engine(resolver)),
@@ -64,7 +64,7 @@ impl Attached<'_> {
     }
 
     /// Lets the engine query custom servers where possible, because it does so from the container's address.
-    fn through_engine(&self, resolver: usize) -> Plan {
+    fn through_engine(&self, resolver: usize) -> ResolutionPlan {
         let switches = &self.dns.switches;
         let own = &self.dns.servers;
         let in_reach = MAX_SERVERS.saturating_sub(switches.len());
@@ -72,7 +72,7 @@ impl Attached<'_> {
         let engine_queries_all = !own.is_empty() && own.len() <= in_reach && are_attached;
         let mut queried_by_engine = own.iter().take(in_reach);
         let needs_engine = queried_by_engine.any(|server| self.is_private(*server, resolver));
-        Plan {
+        ResolutionPlan {
             resolver,
             upstream: match engine_queries_all || needs_engine {
                 true => Upstream::Refuse,
@@ -85,7 +85,7 @@ impl Attached<'_> {
 
     /// Keeps the engine as a second name server only if the switch cannot replace it, because musl queries all servers
     /// in parallel.
-    fn redirected(&self, switch: Ipv4Addr) -> Plan {
+    fn redirected(&self, switch: Ipv4Addr) -> ResolutionPlan {
         let mut own = self.dns.servers.iter();
         let needs_engine =
             self.has_local_names || own.any(|it| !self.has_egress || self.is_private(*it, 0));
@@ -96,7 +96,7 @@ impl Attached<'_> {
             (true, false) => (self.forwarding(), SingleLabels::Refuse),
         };
         let engine = needs_engine.then_some(EMBEDDED_SERVER);
-        Plan {
+        ResolutionPlan {
             resolver: 0,
             upstream,
             single_labels,

@@ -138,7 +138,7 @@ fn hardware_address(address: Ipv4Addr) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_protocol::{Device, Member};
+    use flotilla_protocol::{Device, NetworkMember};
 
     use super::*;
 
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn the_first_configuration_fits_into_a_variable() {
         let check = |members: usize, expected: usize| {
-            let member = |_| Member {
+            let member = |_| NetworkMember {
                 address: Ipv4Addr::new(10, 99, 1, 2),
                 names: vec!["a-name-that-is-not-so-short".to_owned()],
                 healthy: true,

@@ -18,7 +18,7 @@ use flotilla_model::{ContainerId, Placement, Team};
 use flotilla_state::Object;
 use serde_json::{Value, json};
 
-use super::{Failure, check_uploads, missing_image};
+use super::{RolloutFailure, check_uploads, missing_image};
 use crate::access;
 use crate::deploys::outcome::{TRIAL_TIME, defect};
 use crate::deploys::{observed, requests, services_and_jobs, was_stopped};
@@ -206,7 +206,7 @@ pub fn start_outcome(
     plan: &ServicePlan,
     started: &[ContainerId],
     age: Duration,
-) -> Option<Result<(), Failure>> {
+) -> Option<Result<(), RolloutFailure>> {
     let mut is_known = true;
     for id in started {
         let Some(placement) = placement_of(view, *id) else {
@@ -223,7 +223,7 @@ pub fn start_outcome(
             && container.since.finished.is_some();
         let has_failed = has_restarted || container.health() == "unhealthy" || has_error(container);
         if let Some(defect) = defect(container).filter(|_| has_failed) {
-            return Some(Err(Failure {
+            return Some(Err(RolloutFailure {
                 reason: format!("{} {defect}", container.name()),
                 container: Some(container.id),
             }));
@@ -239,7 +239,7 @@ pub fn check_still_there(
     view: &View<'_>,
     plan: &ServicePlan,
     started: &[ContainerId],
-) -> Result<(), Failure> {
+) -> Result<(), RolloutFailure> {
     let is_there = |id: &ContainerId| {
         let container = view.inventory.get(id);
         placement_of(view, *id).is_some()
@@ -261,8 +261,8 @@ fn placement_of<'a>(view: &View<'a>, id: ContainerId) -> Option<&'a Placement> {
         .map(|it| &**it)
 }
 
-fn overtaken(plan: &ServicePlan) -> Failure {
-    Failure::new(format!(
+fn overtaken(plan: &ServicePlan) -> RolloutFailure {
+    RolloutFailure::new(format!(
         "another client has replaced or removed {}",
         plan.change.object
     ))

@@ -29,14 +29,14 @@ use crate::view::View;
 
 /// Why a rollout or a pre-deploy command has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct RolloutFailure {
     /// The reason.
     pub reason: String,
     /// The container whose log explains it.
     pub container: Option<ContainerId>,
 }
 
-impl Failure {
+impl RolloutFailure {
     fn new(reason: String) -> Self {
         Self {
             reason,

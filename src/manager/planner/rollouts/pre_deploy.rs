@@ -11,7 +11,7 @@ use flotilla_model::{Service, ServiceId};
 use flotilla_state::Cluster;
 use flotilla_state::projects::{PreDeploy, Rollout};
 
-use super::Failure;
+use super::RolloutFailure;
 use crate::view::View;
 
 /// The next step, with the number of its run.
@@ -20,7 +20,7 @@ pub enum Next {
     /// Create the job.
     Start(u64),
     /// Record its outcome.
-    Finish(u64, Option<Failure>),
+    Finish(u64, Option<RolloutFailure>),
 }
 
 /// Returns the next step for a service's command.
@@ -40,13 +40,13 @@ pub fn decide(view: &View<'_>, service: ServiceId, command: &PreDeploy) -> Optio
     if view.cluster.service(job).is_none() {
         return Some(Next::Finish(
             run,
-            Some(Failure::new(format!("{what} was removed"))),
+            Some(RolloutFailure::new(format!("{what} was removed"))),
         ));
     }
     match view.cluster.tasks_of(job).find(|task| task.has_ended()) {
         Some(task) => Some(Next::Finish(
             run,
-            (task.state != TaskState::Complete).then(|| Failure::of_task(view, &what, task)),
+            (task.state != TaskState::Complete).then(|| RolloutFailure::of_task(view, &what, task)),
         )),
         None => (command.due != Some(run) && !is_running(view.cluster, command))
             .then_some(Next::Finish(run, None)),

@@ -11,7 +11,7 @@ use flotilla_model::{Service, ServiceId, Task};
 use flotilla_state::projects::{Awaited, Rollout};
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Failure, pre_deploy};
+use super::{RolloutFailure, pre_deploy};
 use crate::view::{TaskObservation, View, services};
 
 /// How long a new task must have run.
@@ -23,7 +23,7 @@ pub enum Verdict {
     /// All services are ready.
     Succeeded,
     /// One has failed.
-    Failed(Failure),
+    Failed(RolloutFailure),
     /// These have made no progress for too long.
     TimedOut(Vec<ServiceId>),
 }
@@ -34,8 +34,8 @@ enum State {
     Ready,
     Working(String),
     /// Its tasks keep ending. They may only be waiting for another service.
-    Crashing(Failure),
-    Failed(Failure),
+    Crashing(RolloutFailure),
+    Failed(RolloutFailure),
 }
 
 /// Returns the outcome, once there is one. `term_age` is how long this manager has been the leader.
@@ -97,7 +97,7 @@ fn state(view: &View<'_>, rollout: &Rollout, id: ServiceId, awaited: &Awaited) -
         return if is_reverted {
             State::Ready
         } else {
-            State::Failed(Failure::new(format!("{name} was removed")))
+            State::Failed(RolloutFailure::new(format!("{name} was removed")))
         };
     };
     if spec.mode.is_job() && (is_reverted || !spec.runs_once()) {
@@ -112,7 +112,7 @@ fn state(view: &View<'_>, rollout: &Rollout, id: ServiceId, awaited: &Awaited) -
         return if is_reverted {
             State::Ready
         } else {
-            State::Failed(Failure::new(reason))
+            State::Failed(RolloutFailure::new(reason))
         };
     }
     let version = if is_reverted {
@@ -127,8 +127,8 @@ fn state(view: &View<'_>, rollout: &Rollout, id: ServiceId, awaited: &Awaited) -
             .filter(|task| task.spec_version == version && has_ended_by_itself(task));
         let last = ended.max_by_key(|task| task.number);
         last.map_or_else(
-            || Failure::new(format!("{name} {otherwise}")),
-            |task| Failure::of_task(view, name, task),
+            || RolloutFailure::new(format!("{name} {otherwise}")),
+            |task| RolloutFailure::of_task(view, name, task),
         )
     };
     if service.spec.version != version {

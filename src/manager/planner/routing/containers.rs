@@ -22,7 +22,7 @@ const LONGEST_STARTUP: SignedDuration = SignedDuration::from_mins(5);
 type Find<'a> = dyn Fn(ContainerId) -> Option<Arc<Container>> + 'a;
 
 /// A container of a group.
-struct Member<'a> {
+struct GroupMember<'a> {
     placement: &'a Placement,
     /// Each with whether its node is about to shut down. There are two while the container moves.
     backends: Vec<(Backend, bool)>,
@@ -43,8 +43,9 @@ pub(super) fn sites(cluster: &Cluster, id: PortId, find: &Find<'_>) -> Vec<Site>
 }
 
 /// The labels of the newest container that serves apply to the whole group.
-fn site(id: PortId, group: ServiceId, members: Vec<Member<'_>>) -> Option<Site> {
-    let serves = |member: &Member<'_>| member.backends.iter().any(|(backend, _)| backend.accepts);
+fn site(id: PortId, group: ServiceId, members: Vec<GroupMember<'_>>) -> Option<Site> {
+    let serves =
+        |member: &GroupMember<'_>| member.backends.iter().any(|(backend, _)| backend.accepts);
     let newest = members
         .iter()
         .max_by_key(|member| (serves(member), member.placement.at))?
@@ -76,7 +77,7 @@ fn member<'a>(
     id: PortId,
     placement: &'a Placement,
     find: &Find<'_>,
-) -> Member<'a> {
+) -> GroupMember<'a> {
     let current = placement.container.and_then(find);
     let former = placement.past.last().copied().and_then(find);
     let mut backends: Vec<(Backend, bool)> = Vec::new();
@@ -87,7 +88,7 @@ fn member<'a>(
             backends.push((backend, cluster.expects_shutdown(container.host.id)));
         }
     }
-    Member {
+    GroupMember {
         placement,
         backends,
         ready_by: ready_by(placement, current.as_deref()),

@@ -107,7 +107,7 @@ impl Role {
 }
 
 /// A replica of one of a project's services.
-pub(super) struct Member {
+pub(super) struct ProjectReplica {
     pub(super) request: RequestId,
     pub(super) node: NodeId,
     pub(super) role: Role,
@@ -117,7 +117,7 @@ pub(super) struct Member {
 
 impl Scheduler {
     /// Returns the managed members of a project, including those being created.
-    pub(super) fn members(&self, view: &View<'_>, project: &str) -> Vec<Member> {
+    pub(super) fn members(&self, view: &View<'_>, project: &str) -> Vec<ProjectReplica> {
         let listed = view.inventory.labelled(COMPOSE_PROJECT, Some(project));
         let listed = listed.into_iter().filter_map(|it| {
             let is_fresh = it.state == RunState::Created && it.volumes.is_empty();
@@ -134,7 +134,7 @@ impl Scheduler {
                 let placement = view.cluster.placement(request)?;
                 let is_fresh =
                     is_fresh && placement.volumes.is_empty() && !placement.if_lost.was_started;
-                seen.insert(request).then_some(Member {
+                seen.insert(request).then_some(ProjectReplica {
                     request,
                     node: placement.node,
                     role,
@@ -147,7 +147,7 @@ impl Scheduler {
 
 /// Returns the nodes of the anchors that need a container with this role.
 pub(super) fn anchor_nodes<'a>(
-    members: impl IntoIterator<Item = &'a Member>,
+    members: impl IntoIterator<Item = &'a ProjectReplica>,
     role: Role,
 ) -> BTreeSet<NodeId> {
     let anchors = members.into_iter().filter(|it| it.role.needs(role));
@@ -155,9 +155,10 @@ pub(super) fn anchor_nodes<'a>(
 }
 
 /// Returns the nodes of the members that a new container should join. Those that cannot come to it take precedence.
-pub(super) fn companion_nodes(members: &[Member], role: Option<Role>) -> BTreeSet<NodeId> {
-    let is_companion =
-        |it: &&Member| it.role.follows_project() || role.is_some_and(|role| role.needs(it.role));
+pub(super) fn companion_nodes(members: &[ProjectReplica], role: Option<Role>) -> BTreeSet<NodeId> {
+    let is_companion = |it: &&ProjectReplica| {
+        it.role.follows_project() || role.is_some_and(|role| role.needs(it.role))
+    };
     let companions = members.iter().filter(is_companion);
     let all_fresh = companions.clone().all(|it| it.is_fresh);
     companions

@@ -11,7 +11,7 @@ use flotilla_model::inventory::{ClusterNetwork, Container, Node};
 use flotilla_model::{Network, NetworkId, NodeId, Overlay, SubnetLayout};
 use flotilla_protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
 use flotilla_protocol::tunnel::{self, Encryption};
-use flotilla_protocol::{Configuration, Device, Member, Peer, Subnet};
+use flotilla_protocol::{Configuration, Device, NetworkMember, Peer, Subnet};
 use flotilla_state::is_full_for;
 
 use super::View;
@@ -49,7 +49,7 @@ pub struct Located {
     has_custom_dns: bool,
     /// The networks that it joins.
     networks: Box<[NetworkId]>,
-    pub(crate) member: Member,
+    pub(crate) member: NetworkMember,
 }
 
 /// Allocates the addressing of a new network, avoiding the addresses in `managers`. Returns `None` if the pool is
@@ -522,7 +522,7 @@ fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Op
         node: container.host.id,
         has_custom_dns: membership.has_custom_dns,
         networks: container.networks.clone(),
-        member: Member {
+        member: NetworkMember {
             address: membership.address?,
             names,
             healthy: view.accepts_connections(container),
@@ -538,7 +538,7 @@ pub fn is_internal(network: &Network) -> bool {
 }
 
 /// Returns the names and addresses of a network's containers.
-pub fn members(located: &[Located]) -> Vec<Member> {
+pub fn members(located: &[Located]) -> Vec<NetworkMember> {
     located.iter().map(|one| one.member.clone()).collect()
 }
 

@@ -11,7 +11,7 @@ use api_compat::protocol::query::Query;
 use flotilla_model::admin_api::{AddNode, PlanRequest, SetEndpoint, UpdateNode};
 use flotilla_model::policy_settings::set_policy;
 use flotilla_model::{Endpoint, NodeName, Policy};
-use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::admission::DesiredNode;
 use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::scheduler::{SLOTS_LABELS, slots};
 use serde_json::Value;
@@ -59,7 +59,7 @@ pub(super) fn max_moves(query: &Query) -> Result<Option<u32>, ApiError> {
 }
 
 /// Parses a request to add a node, and returns the engine and its labels.
-pub(super) fn new_node(body: &[u8]) -> Result<(Member, BTreeMap<String, String>), ApiError> {
+pub(super) fn new_node(body: &[u8]) -> Result<(DesiredNode, BTreeMap<String, String>), ApiError> {
     let request: AddNode = read_json(body)?;
     let bad = |error: &dyn std::error::Error| ApiError::bad_parameter(error.to_string());
     let endpoint = request
@@ -68,7 +68,7 @@ pub(super) fn new_node(body: &[u8]) -> Result<(Member, BTreeMap<String, String>)
         .parse()
         .map_err(|error| bad(&error))?;
     let name = request.name.as_deref().map(str::parse::<NodeName>);
-    let member = Member {
+    let member = DesiredNode {
         endpoint,
         name: name.transpose().map_err(|error| bad(&error))?,
         address: request.address.as_deref().map(address).transpose()?,

@@ -18,7 +18,7 @@ use rustic_core::{BackupOptions, IndexedIdsStatus, LocalSource, ParentOptions};
 use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
-use super::error::{Cause, Error, Failure, Result};
+use super::error::{Cause, Error, Result, StorageFailure};
 use super::repository::{Access, Repository, describe, path_of};
 use super::source::{self, Readings};
 use super::{empty_tree, integrity};
@@ -121,7 +121,7 @@ pub(super) fn save_volumes<'a>(
             let result = access.step(|it| save_volume(it, (volume, source, staged), lost));
             if let Err(
                 Error::DamagedStage(_)
-                | Error::Storage(Failure {
+                | Error::Storage(StorageFailure {
                     cause: Cause::Stage,
                     ..
                 }),

@@ -12,7 +12,7 @@ pub(super) enum Error {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error(transparent)]
-    Storage(#[from] Failure),
+    Storage(#[from] StorageFailure),
 
     #[error("wrong password for the repository")]
     WrongPassword,
@@ -74,7 +74,7 @@ pub(super) enum Error {
 /// The first failure of a job's files. `rustic_core` cannot carry it, so its text is kept.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{text}")]
-pub(super) struct Failure {
+pub(super) struct StorageFailure {
     pub(super) cause: Cause,
     pub(super) text: String,
 }

@@ -15,7 +15,7 @@ use rustix::fs::FileType;
 
 use super::archive::Description;
 use super::checksum::Checksum;
-use super::error::{Cause, Error, Failure, Result};
+use super::error::{Cause, Error, Result, StorageFailure};
 use super::integrity;
 use super::repository::{Access, Repository, damaged, describe, origin, path_of};
 use crate::replica::store::TREE;
@@ -72,7 +72,7 @@ pub(super) fn restore(
     if !matches!(
         &result,
         Ok(_)
-            | Err(Error::Storage(Failure {
+            | Err(Error::Storage(StorageFailure {
                 cause: Cause::Other | Cause::Outdated,
                 ..
             }))
@@ -151,7 +151,7 @@ pub(super) fn verify(access: &Access<'_>, volume: &str) -> Result<()> {
         access.step(|it| latest(&it).and_then(|snapshot| read(it, volume, &snapshot, None)));
     if let Err(
         Error::Damaged(_)
-        | Error::Storage(Failure {
+        | Error::Storage(StorageFailure {
             cause: Cause::LostData,
             ..
         }),

@@ -15,7 +15,7 @@ use rustic_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::error::{Cause, Failure};
+use super::error::{Cause, StorageFailure};
 use crate::host::files;
 use crate::tree::{Space, remove_all};
 
@@ -145,7 +145,7 @@ impl Storage for Directory {
 pub(super) struct Backend {
     pub(super) storage: Arc<dyn Storage>,
     /// The first error of the job.
-    failure: OnceLock<Failure>,
+    failure: OnceLock<StorageFailure>,
     /// The path of the key that the job has added.
     pub(super) new_key: OnceLock<String>,
     /// The path and the content of a new snapshot, until it is [published](Self::publish_snapshot).
@@ -185,7 +185,7 @@ impl Backend {
         self.checked("write", path, self.storage.write(path, &[bytes]))
     }
 
-    pub(super) fn failure(&self) -> Option<Failure> {
+    pub(super) fn failure(&self) -> Option<StorageFailure> {
         self.failure.get().cloned()
     }
 
@@ -194,7 +194,7 @@ impl Backend {
     }
 
     pub(super) fn fail_as(&self, cause: Cause, text: String) -> Box<RusticError> {
-        let first = self.failure.get_or_init(|| Failure { cause, text });
+        let first = self.failure.get_or_init(|| StorageFailure { cause, text });
         RusticError::new(ErrorKind::Backend, &first.text)
     }
 

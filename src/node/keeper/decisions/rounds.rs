@@ -36,12 +36,12 @@ pub struct Ending {
     /// How long it has paused or stopped the writers.
     pub held: Duration,
     /// Its cost, or its failure with the text for operators.
-    pub result: Result<Round, (Failure, String)>,
+    pub result: Result<Round, (RoundFailure, String)>,
 }
 
 /// The kinds of failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum RoundFailure {
     /// Another attempt would probably cost the writers as much, and fail too.
     Expensive,
     /// The capture is complete and can be sent again.
@@ -104,7 +104,8 @@ impl Rounds {
             let was_resend = state.running.take() == Some(Task::Resend);
             let regular = state.captured + interval;
             let failure = result.as_ref().err().map(|(failure, _)| *failure);
-            state.is_unsent = failure == Some(Failure::Transfer) && (was_resend || !held.is_zero());
+            state.is_unsent =
+                failure == Some(RoundFailure::Transfer) && (was_resend || !held.is_zero());
             if !held.is_zero() {
                 state.next_capture = now + *held * RUN_RATIO;
             }
@@ -234,15 +235,15 @@ fn is_same(one: &Group, other: &Group) -> bool {
 }
 
 /// Returns the delay after this many failures in a row.
-fn retry_delay(failure: Failure, failures: u32, interval: Duration) -> Duration {
+fn retry_delay(failure: RoundFailure, failures: u32, interval: Duration) -> Duration {
     let (first, longest) = match failure {
-        Failure::Expensive => (interval, MAX_RETRY_DELAY.max(interval)),
+        RoundFailure::Expensive => (interval, MAX_RETRY_DELAY.max(interval)),
         // Retries cost the writers nothing, and the copy grows older meanwhile.
-        Failure::Transfer => (
+        RoundFailure::Transfer => (
             RETRY_DELAY,
             interval.clamp(MAX_RETRY_DELAY / 10, MAX_RETRY_DELAY),
         ),
-        Failure::Other => (RETRY_DELAY, MAX_RETRY_DELAY.max(interval)),
+        RoundFailure::Other => (RETRY_DELAY, MAX_RETRY_DELAY.max(interval)),
     };
     let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
     first.saturating_mul(factor).min(longest)
@@ -276,7 +277,7 @@ mod tests {
     }
 
     /// Returns the seconds before `end` at which a capture begins. It holds the writers for `held` milliseconds.
-    fn captures(end: u64, held: u64, failure: impl Fn(u64) -> Option<Failure>) -> Vec<u64> {
+    fn captures(end: u64, held: u64, failure: impl Fn(u64) -> Option<RoundFailure>) -> Vec<u64> {
         let mut rounds = Rounds::default();
         let mut all = Vec::new();
         for second in 0..end {
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_failing_standby_costs_the_writers_nothing_more() {
-        let until = |end| move |second| (second < end).then_some(Failure::Transfer);
+        let until = |end| move |second| (second < end).then_some(RoundFailure::Transfer);
         assert_eq!(captures(30, 100, until(5)), [0, 10, 20]);
         assert_eq!(captures(45, 100, until(30)), [0, 32, 42]);
         assert_eq!(captures(700, 100, until(700)), [0, 301, 601]);
@@ -310,10 +311,16 @@ mod tests {
 
     #[test]
     fn other_failures_are_retried_with_a_growing_delay() {
-        assert_eq!(captures(20, 0, |_| Some(Failure::Other)), [0, 1, 3, 7, 15]);
-        assert_eq!(captures(20, 1000, |_| Some(Failure::Other)), [0, 9, 18]);
         assert_eq!(
-            captures(80, 1000, |_| Some(Failure::Expensive)),
+            captures(20, 0, |_| Some(RoundFailure::Other)),
+            [0, 1, 3, 7, 15]
+        );
+        assert_eq!(
+            captures(20, 1000, |_| Some(RoundFailure::Other)),
+            [0, 9, 18]
+        );
+        assert_eq!(
+            captures(80, 1000, |_| Some(RoundFailure::Expensive)),
             [0, 10, 30, 70]
         );
     }

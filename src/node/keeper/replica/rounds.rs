@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keeper_decisions::rounds::{Ending, Failure, Group, Task, groups};
+use flotilla_keeper_decisions::rounds::{Ending, Group, RoundFailure, Task, groups};
 use flotilla_protocol::keeper::Round;
 
 use super::sender;
@@ -75,13 +75,13 @@ pub(crate) fn flush(context: &Context, volumes: &BTreeSet<String>) -> Result<()>
     Ok(())
 }
 
-fn kind_of(error: &Error, held: Duration) -> Failure {
+fn kind_of(error: &Error, held: Duration) -> RoundFailure {
     match error {
-        Error::Transfer { .. } => Failure::Transfer,
-        Error::OverBudget { .. } => Failure::Expensive,
-        Error::WritersChanged => Failure::Other,
-        _ if held.is_zero() => Failure::Other,
-        _ => Failure::Expensive,
+        Error::Transfer { .. } => RoundFailure::Transfer,
+        Error::OverBudget { .. } => RoundFailure::Expensive,
+        Error::WritersChanged => RoundFailure::Other,
+        _ if held.is_zero() => RoundFailure::Other,
+        _ => RoundFailure::Expensive,
     }
 }
 

@@ -78,7 +78,7 @@ const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// An error response that the ingress generates.
 #[derive(Debug, Clone, Copy)]
-enum Failure {
+enum OwnResponse {
     BadHost,
     Connect,
     NoRoute,
@@ -247,7 +247,10 @@ impl Client {
     ) -> Result<Response<Body>, Infallible> {
         // Closing an idle connection would race with the client's next request, so a response announces it.
         let is_last = *self.upstream.is_released.borrow() && request.version() < Version::HTTP_2;
-        let mut response = self.route(request).await.unwrap_or_else(Failure::response);
+        let mut response = self
+            .route(request)
+            .await
+            .unwrap_or_else(OwnResponse::response);
         if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response
                 .headers_mut()
@@ -259,12 +262,12 @@ impl Client {
     async fn route(
         self: Arc<Self>,
         mut request: Request<Incoming>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, OwnResponse> {
         if request.method() == Method::CONNECT {
-            return Err(Failure::Connect);
+            return Err(OwnResponse::Connect);
         }
-        let authority = crate::web::headers::authority(&request).ok_or(Failure::BadHost)?;
-        let with_port = authority.to_str().map_err(|_| Failure::BadHost)?;
+        let authority = crate::web::headers::authority(&request).ok_or(OwnResponse::BadHost)?;
+        let with_port = authority.to_str().map_err(|_| OwnResponse::BadHost)?;
         let host = crate::web::headers::host_name(with_port);
         if let Some(acme_response) = self.acme_response(&host, request.uri().path()) {
             return Ok(text(StatusCode::OK, acme_response));
@@ -290,12 +293,12 @@ impl Client {
             );
         }
         let host = match authority.is_empty() {
-            true => self.local_authority().ok_or(Failure::BadHost)?,
+            true => self.local_authority().ok_or(OwnResponse::BadHost)?,
             false => authority.clone(),
         };
         crate::web::headers::for_task(&mut request, host, &origin);
         if crate::web::headers::needs_http2(request.headers(), site.spec.backend_protocol) {
-            crate::web::headers::to_http2(&mut request).ok_or(Failure::BadHost)?;
+            crate::web::headers::to_http2(&mut request).ok_or(OwnResponse::BadHost)?;
         }
         let began = runtime::instant();
         let response = self.forward(&site, request).await;
@@ -312,10 +315,13 @@ impl Client {
         HeaderValue::try_from(local.to_string()).ok()
     }
 
-    fn site(&self, host: &str, path: &str) -> Result<Arc<Site>, Failure> {
+    fn site(&self, host: &str, path: &str) -> Result<Arc<Site>, OwnResponse> {
         let sites = self.upstream.sites.load();
-        let found = sites.as_deref().ok_or(Failure::Closed)?.find(host, path);
-        found.ok_or(Failure::NoRoute)
+        let found = sites
+            .as_deref()
+            .ok_or(OwnResponse::Closed)?
+            .find(host, path);
+        found.ok_or(OwnResponse::NoRoute)
     }
 
     /// Returns the response if the request is an ACME challenge.
@@ -340,7 +346,7 @@ impl Client {
         self: Arc<Self>,
         site: &Site,
         mut request: Request<Incoming>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, OwnResponse> {
         let client_upgrade = request
             .headers()
             .contains_key(UPGRADE)
@@ -354,7 +360,7 @@ impl Client {
         .await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let tunnel = self.tunnel(
-                client_upgrade.ok_or(Failure::NoResponse)?,
+                client_upgrade.ok_or(OwnResponse::NoResponse)?,
                 upgrade::on(&mut response),
                 lease,
             );
@@ -373,7 +379,7 @@ impl Client {
     }
 }
 
-impl Failure {
+impl OwnResponse {
     fn response(self) -> Response<Body> {
         let (status, why) = match self {
             Self::BadHost => (StatusCode::BAD_REQUEST, "the request must name one host"),
@@ -406,10 +412,10 @@ impl Failure {
     }
 }
 
-fn to_https(authority: &str, uri: &Uri) -> Result<Response<Body>, Failure> {
+fn to_https(authority: &str, uri: &Uri) -> Result<Response<Body>, OwnResponse> {
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let location = HeaderValue::try_from(format!("https://{authority}{path}"))
-        .map_err(|_| Failure::BadHost)?;
+        .map_err(|_| OwnResponse::BadHost)?;
     let mut response = text(StatusCode::PERMANENT_REDIRECT, "use HTTPS\n".to_owned());
     response.headers_mut().insert(LOCATION, location);
     Ok(response)

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 
 use super::body::Body;
-use super::{Failure, MAX_HEADERS};
+use super::{MAX_HEADERS, OwnResponse};
 use crate::backends::Backends;
 use crate::runtime::{self, Connections, poll_until};
 use crate::socket::{Peer, Socket};
@@ -181,7 +181,7 @@ pub(super) async fn send(
     backends: &Backends,
     capacity: &Arc<Semaphore>,
     mut request: Request<Body>,
-) -> Result<(Response<Incoming>, Lease), Failure> {
+) -> Result<(Response<Incoming>, Lease), OwnResponse> {
     let active = backends.count();
     let version = request.version();
     for tried in 0..MAX_ATTEMPTS {
@@ -211,12 +211,12 @@ pub(super) async fn send(
             () = until_lost(&target), if copy.is_some() && target.host.is_up() => None,
         };
         tracing::debug!(container = %target.backend.container, "upstream request failed");
-        request = unsent.or(copy).ok_or(Failure::NoResponse)?;
+        request = unsent.or(copy).ok_or(OwnResponse::NoResponse)?;
         if is_new {
             backends.eject(target.backend);
         }
     }
-    Err(Failure::NoResponse)
+    Err(OwnResponse::NoResponse)
 }
 
 /// Clones a request if it is safe to retry.
@@ -240,11 +240,11 @@ async fn open(
     capacity: &Arc<Semaphore>,
     first: Option<Arc<Target>>,
     version: Version,
-) -> Result<(Arc<Target>, Pooled), Failure> {
+) -> Result<(Arc<Target>, Pooled), OwnResponse> {
     let permit = Arc::clone(capacity)
         .try_acquire_owned()
-        .map_err(|_| Failure::Busy)?;
-    let (target, stream) = connect(backends, first).await.ok_or(Failure::NoTask)?;
+        .map_err(|_| OwnResponse::Busy)?;
+    let (target, stream) = connect(backends, first).await.ok_or(OwnResponse::NoTask)?;
     let (sender, socket, released, expires) = match stream {
         Connection::Plain(stream) => {
             let (socket, transport, released) = Socket::share(stream, Peer::Task);
@@ -273,7 +273,7 @@ async fn open(
             never = keepalive::watch_node(&socket.stream, &*host) => match never {},
         }
     });
-    let sender = sender.map_err(|_| Failure::NoResponse)?;
+    let sender = sender.map_err(|_| OwnResponse::NoResponse)?;
     Ok((target, Pooled { sender, expires }))
 }
 

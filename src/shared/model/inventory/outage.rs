@@ -47,7 +47,7 @@ pub struct Contact {
 /// The nodes that became unreachable together and have not returned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outage {
-    members: BTreeMap<NodeId, Member>,
+    members: BTreeMap<NodeId, UnreachableNode>,
     /// The nodes that have returned from it.
     returned: BTreeSet<NodeId>,
     last_return: Option<Timestamp>,
@@ -66,7 +66,7 @@ enum Extent {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Member {
+struct UnreachableNode {
     joined: Timestamp,
     /// The start of its wait: when it joined, or when another node returned after that.
     since: Timestamp,
@@ -93,7 +93,7 @@ impl Outage {
             // The outage also cuts off the checks of a host whose engine stopped responding earlier.
             let is_affected = is_recent(one) || !one.is_silent;
             if (joins_all && is_affected) || one.is_missing_since_boot || is_relapse {
-                next.members.entry(one.node).or_insert(Member {
+                next.members.entry(one.node).or_insert(UnreachableNode {
                     joined: now,
                     since: now,
                     is_booting: !one.was_reached,

@@ -9,12 +9,12 @@ use std::net::Ipv4Addr;
 use flotilla_model::{Network, ServiceId, SubnetLayout};
 use flotilla_state::{Cluster, TaskStep, service_addresses};
 
-use super::{Plan, ServiceContext};
+use super::{NextSteps, ServiceContext};
 
 /// Addresses skipped at the start of a subnet: the network address and the conventional gateway.
 const RESERVED_ADDRESSES: u32 = 2;
 
-pub(super) fn assign(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn assign(context: &ServiceContext<'_>, next: &mut NextSteps) {
     let cluster = context.view.cluster;
     let service = context.service;
     let joined: Vec<_> = context.view.networks_with_address(&context.spec).collect();

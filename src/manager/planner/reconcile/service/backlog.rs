@@ -15,7 +15,7 @@ use flotilla_model::{Key, Owner, Placement, Service, ServiceId, Slot};
 use flotilla_state::{Cluster, changes};
 
 use super::update::{SlotAction, slot_action};
-use super::{ObservedTask, Plan, ServiceContext, trial};
+use super::{NextSteps, ObservedTask, ServiceContext, trial};
 use crate::view::TaskObservation;
 
 /// The backlogs of the rolling updates in progress.
@@ -148,14 +148,14 @@ impl Backlog {
         let unsteady: BTreeSet<_> = unsteady.map(|seen| seen.task.slot).collect();
         self.active.retain(|slot| {
             let tasks = context.tasks_in(*slot);
-            let is_failing = trial::failure(context, tasks, &mut Plan::default()).is_some();
+            let is_failing = trial::failure(context, tasks, &mut NextSteps::default()).is_some();
             if is_failing
                 || unsteady.contains(slot)
                 || tasks.iter().filter(|seen| seen.is_live()).count() != 1
             {
                 return true;
             }
-            match slot_action(context, tasks, &mut Plan::default()) {
+            match slot_action(context, tasks, &mut NextSteps::default()) {
                 SlotAction::Nothing => false,
                 SlotAction::Update => {
                     self.queued.insert(*slot);

@@ -10,7 +10,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Slot, Task};
 use flotilla_state::TaskStep;
 
-use super::{ObservedTask, Plan, ServiceContext, restarts};
+use super::{NextSteps, ObservedTask, ServiceContext, restarts};
 use crate::view::TaskObservation;
 
 /// Returns true if a task of a lost node is kept until its replacement is ready to start.
@@ -38,7 +38,7 @@ pub(super) fn is_pending(tasks: &[ObservedTask<'_>]) -> bool {
 }
 
 /// Takes the next step of each failover.
-pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn advance(context: &ServiceContext<'_>, next: &mut NextSteps) {
     for (slot, tasks) in &context.slots {
         match tasks.iter().rfind(|seen| is_lost(seen)) {
             Some(lost) if keeps(context, lost.task) => {
@@ -69,7 +69,7 @@ fn replace(
     slot: Slot,
     tasks: &[ObservedTask<'_>],
     lost: &Task,
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) {
     let successor = tasks.iter().rfind(|seen| seen.is_live());
     let Some(successor) = successor.filter(|seen| seen.task.number > lost.number) else {
@@ -100,7 +100,7 @@ fn replace(
 }
 
 /// Marks the lost tasks of a slot as orphaned. Their containers are removed when their nodes return.
-fn orphan(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut Plan) {
+fn orphan(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut NextSteps) {
     for seen in tasks.iter().filter(|seen| is_lost(seen)) {
         let node = seen.task.node.map(|node| context.view.node_name(node));
         next.step(TaskStep::Ended {
@@ -115,7 +115,7 @@ fn orphan(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut P
     }
 }
 
-fn cancel_if_back(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut Plan) {
+fn cancel_if_back(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut NextSteps) {
     let is_back = |seen: &&ObservedTask<'_>| {
         let is_ready = |node| context.view.cluster.is_ready(node);
         seen.is_live()
@@ -133,7 +133,7 @@ fn cancel_if_back(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next
 pub(super) fn cancel_after_completion(
     context: &ServiceContext<'_>,
     original: &Task,
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) {
     for standby in standbys(context.tasks_in(original.slot), original) {
         next.step(TaskStep::Cancel { task: standby.id });

@@ -9,11 +9,11 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{RequestId, TaskId};
 use flotilla_state::TaskStep;
 
-use super::{ObservedTask, Plan, ServiceContext};
+use super::{NextSteps, ObservedTask, ServiceContext};
 use crate::view::View;
 
 /// Marks the oldest tasks for removal in slots that exceed the limit.
-pub(super) fn prune(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn prune(context: &ServiceContext<'_>, next: &mut NextSteps) {
     let swarm = context.view.cluster.swarm();
     let Some(limit) = swarm.map_or(Some(5), |swarm| swarm.task_history()) else {
         return;
@@ -50,7 +50,7 @@ pub(super) fn forget_removed(
     view: &View<'_>,
     seen: &[ObservedTask<'_>],
     unconfirmed: &BTreeSet<TaskId>,
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) -> Vec<RequestId> {
     let expired = seen.iter().map(|seen| seen.task);
     let expired = expired.filter(|task| task.has_ended() && task.desired == TaskState::Remove);

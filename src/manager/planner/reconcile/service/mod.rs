@@ -101,13 +101,13 @@ struct ServiceContext<'a> {
 
 /// The steps planned in one reconciliation pass.
 #[derive(Debug, Default)]
-struct Plan {
+struct NextSteps {
     steps: Vec<TaskStep>,
     /// The delay until the service must be reconciled again.
     requeue_after: Option<Duration>,
 }
 
-impl Plan {
+impl NextSteps {
     fn step(&mut self, step: TaskStep) {
         self.steps.push(step);
     }
@@ -193,7 +193,7 @@ fn actions(
     context: Option<&ServiceContext<'_>>,
     seen: &[ObservedTask<'_>],
 ) -> Vec<Action> {
-    let mut next = Plan::default();
+    let mut next = NextSteps::default();
     termination::detect(view, progress, context, seen, &mut next);
     if let Some(context) = context
         && next.steps.is_empty()
@@ -255,7 +255,7 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
     let is_excused = backend_ports::is_conflict(view, task, &why);
     let fails_update =
         !is_excused && context.is_some_and(|context| update::is_failed_by(&context, task));
-    let mut plan = Plan::default();
+    let mut plan = NextSteps::default();
     if is_excused {
         plan.want(task.id, TaskState::Shutdown);
     }

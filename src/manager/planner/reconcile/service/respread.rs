@@ -15,7 +15,7 @@ use flotilla_model::{
 };
 use flotilla_state::TaskStep;
 
-use super::{ObservedTask, Plan, ServiceContext, after};
+use super::{NextSteps, ObservedTask, ServiceContext, after};
 use crate::scheduler::Distribution;
 use crate::view::TaskObservation;
 
@@ -25,7 +25,7 @@ const STABLE_AFTER: Backoff = Backoff::new(Duration::from_secs(60), Duration::fr
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Cancels moves whose new task has not started and cannot run on its node. The displaced task keeps running.
-pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut NextSteps) {
     for tasks in context.slots.values() {
         let Some((new, former)) = tasks.split_last() else {
             continue;
@@ -53,7 +53,7 @@ pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut Plan) {
 }
 
 /// Begins as many moves as the service's update policy allows.
-pub(super) fn begin(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn begin(context: &ServiceContext<'_>, next: &mut NextSteps) {
     let update = context.service.update.as_ref();
     let is_updating = update.is_some_and(|it| it.state.is_in_progress() || it.state.is_paused());
     if is_updating || !matches!(context.spec.mode, Mode::Replicated { .. }) {
@@ -108,7 +108,7 @@ struct Displaced<'a> {
 }
 
 /// Returns the displaced tasks whose former node is stable again, and that nothing replaces yet.
-fn displaced_tasks<'a>(context: &ServiceContext<'a>, next: &mut Plan) -> Vec<Displaced<'a>> {
+fn displaced_tasks<'a>(context: &ServiceContext<'a>, next: &mut NextSteps) -> Vec<Displaced<'a>> {
     let slots = context.slots.values();
     let displaced = slots.filter_map(|tasks| {
         let seen = *tasks.iter().rfind(|seen| seen.is_live())?;
@@ -133,7 +133,7 @@ fn accepts_tasks(context: &ServiceContext<'_>, id: NodeId) -> bool {
     node.is_some_and(|node| node.is_ready() && node.is_schedulable() && context.fits(node))
 }
 
-fn is_stable(context: &ServiceContext<'_>, id: NodeId, next: &mut Plan) -> bool {
+fn is_stable(context: &ServiceContext<'_>, id: NodeId, next: &mut NextSteps) -> bool {
     context.view.cluster.node(id).is_some_and(|node| {
         let stable_at = after(node.since, STABLE_AFTER.delay(node.losses));
         next.is_due(context.view, stable_at) && context.view.is_observable(id)
@@ -152,7 +152,7 @@ fn is_steady(tasks: &[ObservedTask<'_>]) -> bool {
 
 /// Returns true if the slot counts against the parallelism: it is not in service, or its move ended less than the delay
 /// ago.
-fn is_busy(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut Plan) -> bool {
+fn is_busy(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut NextSteps) -> bool {
     let Some(newest) = tasks.iter().rfind(|seen| seen.is_live()) else {
         return false;
     };

@@ -11,11 +11,11 @@ use flotilla_model::Service;
 use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
-use super::{ObservedTask, Plan, ServiceContext, slots};
+use super::{NextSteps, ObservedTask, ServiceContext, slots};
 use crate::view::TaskObservation;
 
 /// Fills the slots of a service. A scheduled job's slots are filled only during a run.
-pub(super) fn fill_slots(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn fill_slots(context: &ServiceContext<'_>, next: &mut NextSteps) {
     let Some(schedule) = Schedule::of(&context.spec) else {
         return slots::reconcile(context, next);
     };
@@ -32,7 +32,7 @@ pub(super) fn fill_slots(context: &ServiceContext<'_>, next: &mut Plan) {
     }
 }
 
-fn continue_run(context: &ServiceContext<'_>, live: &[ObservedTask<'_>], next: &mut Plan) {
+fn continue_run(context: &ServiceContext<'_>, live: &[ObservedTask<'_>], next: &mut NextSteps) {
     slots::reconcile(context, next);
     if next.steps.is_empty() && live.is_empty() {
         next.step(TaskStep::EndRun);
@@ -40,7 +40,7 @@ fn continue_run(context: &ServiceContext<'_>, live: &[ObservedTask<'_>], next: &
 }
 
 /// Removes unplaced tasks of an earlier spec, which could block all future runs.
-fn remove_pending(live: &[ObservedTask<'_>], next: &mut Plan) {
+fn remove_pending(live: &[ObservedTask<'_>], next: &mut NextSteps) {
     for seen in live.iter().filter(|seen| seen.task.is_waiting()) {
         next.want(seen.task.id, TaskState::Remove);
     }
@@ -50,7 +50,7 @@ fn begin_or_skip(
     context: &ServiceContext<'_>,
     schedule: &Schedule,
     live: &[ObservedTask<'_>],
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) {
     let job = context.service;
     let since = job.job_planned.max(job.job_began).unwrap_or(job.created_at);
@@ -69,7 +69,7 @@ fn begin_or_skip(
     }
 }
 
-fn add_first_tasks(context: &ServiceContext<'_>, next: &mut Plan) {
+fn add_first_tasks(context: &ServiceContext<'_>, next: &mut NextSteps) {
     let begun = Service {
         job_iteration: context.service.job_iteration.saturating_add(1),
         ..context.service.clone()

@@ -8,9 +8,9 @@ use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Availability, Node, NodeId, Slot, Task};
 
-use super::{ObservedTask, Plan, ServiceContext, restarts};
+use super::{NextSteps, ObservedTask, ServiceContext, restarts};
 
-pub(super) fn reconcile(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn reconcile(context: &ServiceContext<'_>, next: &mut NextSteps) {
     if context.service.is_cancelled {
         let tasks = context.slots.values().flatten().copied();
         let unstarted = tasks.filter(|seen| {
@@ -31,7 +31,7 @@ pub(super) fn reconcile(context: &ServiceContext<'_>, next: &mut Plan) {
     }
 }
 
-fn replicated(context: &ServiceContext<'_>, replicas: u64, next: &mut Plan) {
+fn replicated(context: &ServiceContext<'_>, replicas: u64, next: &mut NextSteps) {
     let is_kept = |tasks: &[ObservedTask<'_>]| {
         tasks
             .iter()
@@ -80,7 +80,7 @@ fn scale_down_order(kept: &BTreeMap<Slot, &[ObservedTask<'_>]>) -> Vec<Slot> {
 }
 
 /// Runs a job until `total` slots have completed.
-fn replicated_job(context: &ServiceContext<'_>, at_once: u64, total: u64, next: &mut Plan) {
+fn replicated_job(context: &ServiceContext<'_>, at_once: u64, total: u64, next: &mut NextSteps) {
     let has_slot = |task: &Task| matches!(task.slot, Slot::Replica(number) if number <= total);
     end_former_runs(context, has_slot, next);
     let mut slots: Vec<_> = (1..=total).map(Slot::Replica).collect();
@@ -98,7 +98,7 @@ fn replicated_job(context: &ServiceContext<'_>, at_once: u64, total: u64, next: 
 }
 
 /// Maintains one task on each eligible node.
-fn global(context: &ServiceContext<'_>, next: &mut Plan) {
+fn global(context: &ServiceContext<'_>, next: &mut NextSteps) {
     if context.spec.mode.is_job() {
         end_former_runs(context, |_| true, next);
     }
@@ -126,7 +126,7 @@ fn global(context: &ServiceContext<'_>, next: &mut Plan) {
 }
 
 /// Adds a task to an empty slot, if the restart policy allows it.
-fn fill(context: &ServiceContext<'_>, slot: Slot, next: &mut Plan) {
+fn fill(context: &ServiceContext<'_>, slot: Slot, next: &mut NextSteps) {
     let tasks = context.tasks_in(slot);
     if !context.service.is_cancelled && !tasks.iter().any(ObservedTask::is_live) {
         let step = restarts::next_in(context, slot, tasks);
@@ -143,7 +143,7 @@ fn has_completed(context: &ServiceContext<'_>, slot: Slot) -> bool {
 fn end_former_runs(
     context: &ServiceContext<'_>,
     has_slot: impl Fn(&Task) -> bool,
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) {
     let tasks = context.slots.values().flatten();
     let is_over = |task: &Task| task.has_ended() && has_slot(task);
@@ -151,7 +151,7 @@ fn end_former_runs(
     remove(&former.copied().collect::<Vec<_>>(), next);
 }
 
-fn remove(tasks: &[ObservedTask<'_>], next: &mut Plan) {
+fn remove(tasks: &[ObservedTask<'_>], next: &mut NextSteps) {
     let tasks = tasks.iter().map(|seen| seen.task);
     let kept = tasks.filter(|task| task.desired < TaskState::Remove);
     kept.for_each(|task| next.want(task.id, TaskState::Remove));

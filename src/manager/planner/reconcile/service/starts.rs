@@ -7,7 +7,7 @@ use std::time::Duration;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::TaskId;
 
-use super::{ObservedTask, Plan, ServiceContext, after, exclusive, failover, update};
+use super::{NextSteps, ObservedTask, ServiceContext, after, exclusive, failover, update};
 use crate::view::TaskObservation;
 
 /// How long an engine may take to stop a container, beyond the service's grace and drain periods. The next task then
@@ -17,7 +17,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const DEPENDENCY_REQUEUE_DELAY: Duration = Duration::from_millis(500);
 
 /// Starts the tasks that are due.
-pub(super) fn start_due(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn start_due(context: &ServiceContext<'_>, next: &mut NextSteps) {
     for tasks in context.slots.values() {
         if failover::is_pending(tasks) {
             continue;
@@ -53,7 +53,7 @@ fn has_to_wait(context: &ServiceContext<'_>, former: &[ObservedTask<'_>]) -> boo
 }
 
 /// Returns the tasks to place now. A task whose predecessor was rejected first waits for its restart delay.
-pub(super) fn to_place(context: &ServiceContext<'_>, next: &mut Plan) -> Vec<TaskId> {
+pub(super) fn to_place(context: &ServiceContext<'_>, next: &mut NextSteps) -> Vec<TaskId> {
     let mut placed = Vec::new();
     for tasks in context.slots.values() {
         let Some(waiting) = tasks.iter().rfind(|seen| seen.task.is_waiting()) else {
@@ -89,7 +89,11 @@ fn waits_for_others(context: &ServiceContext<'_>) -> bool {
 }
 
 /// Returns true if no other task in the slot is still stopping. The wait times out, unless the service is exclusive.
-fn is_clear(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut Plan) -> bool {
+fn is_clear(
+    context: &ServiceContext<'_>,
+    tasks: &[ObservedTask<'_>],
+    next: &mut NextSteps,
+) -> bool {
     if context.spec.is_exclusive() {
         return exclusive::unconfirmed(context.view, tasks).next().is_none();
     }

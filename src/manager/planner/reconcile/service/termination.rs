@@ -10,7 +10,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{RequestId, Task};
 use flotilla_state::{TaskStep, volume_moves};
 
-use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
+use super::{NextSteps, ObservedTask, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
 use crate::view::{ExitCause, TaskObservation, View, services};
 
@@ -25,7 +25,7 @@ pub(super) fn detect(
     progress: &Progress<'_>,
     context: Option<&ServiceContext<'_>>,
     seen: &[ObservedTask<'_>],
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) {
     for seen in seen.iter().filter(|seen| !seen.task.has_ended()) {
         let task = seen.task;
@@ -122,7 +122,7 @@ fn is_observed(seen: &ObservedTask<'_>) -> bool {
 pub(super) fn abandoned(
     view: &View<'_>,
     seen: &[ObservedTask<'_>],
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) -> Vec<RequestId> {
     let is_kept = |seen: &&ObservedTask<'_>| seen.task.desired != TaskState::Remove;
     let mut abandoned = Vec::new();

@@ -15,7 +15,7 @@ use flotilla_model::{Slot, Task, Update};
 use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
-use super::{ObservedTask, Plan, ServiceContext, after, restarts, termination, update};
+use super::{NextSteps, ObservedTask, ServiceContext, after, restarts, termination, update};
 use crate::view::TaskObservation;
 
 /// The trial period is the update's monitor period, up to this limit.
@@ -34,7 +34,7 @@ pub(super) struct Limit {
 
 impl Limit {
     /// `serving` is the number of slots with a running task.
-    pub(super) fn of(context: &ServiceContext<'_>, serving: usize, next: &mut Plan) -> Self {
+    pub(super) fn of(context: &ServiceContext<'_>, serving: usize, next: &mut NextSteps) -> Self {
         let slots = context.slots.iter();
         let failing = slots.filter(|(_, tasks)| failure(context, tasks, next).is_some());
         let failing: BTreeSet<_> = failing.map(|(slot, _)| *slot).collect();
@@ -95,7 +95,7 @@ pub(super) fn is_undecided(context: &ServiceContext<'_>) -> bool {
 }
 
 /// Records that the version is proven.
-pub(super) fn record(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn record(context: &ServiceContext<'_>, next: &mut NextSteps) {
     if is_proven(context) {
         return;
     }
@@ -112,7 +112,7 @@ pub(super) fn record(context: &ServiceContext<'_>, next: &mut Plan) {
 pub(super) fn is_pending(
     context: &ServiceContext<'_>,
     seen: &ObservedTask<'_>,
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) -> bool {
     let is_retry = guarded(context).is_some() && seen.task.attempts.all > 0;
     context.is_current(seen.task)
@@ -124,7 +124,7 @@ pub(super) fn is_pending(
 pub(super) fn failure<'a>(
     context: &ServiceContext<'_>,
     tasks: &[ObservedTask<'a>],
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) -> Option<&'a Task> {
     guarded(context)?;
     let current = tasks.iter().rev();
@@ -145,7 +145,7 @@ pub(super) fn confirmed_failures<'a>(
     update: &Update,
 ) -> Vec<&'a Task> {
     let failures = context.slots.iter().filter_map(|(slot, tasks)| {
-        let failed = failure(context, tasks, &mut Plan::default())?;
+        let failed = failure(context, tasks, &mut NextSteps::default())?;
         let is_final = || {
             tasks.last().is_some_and(|seen| seen.task.id == failed.id)
                 && restarts::next_in(context, *slot, tasks).is_none()
@@ -197,7 +197,7 @@ fn is_early(context: &ServiceContext<'_>, task: &Task) -> bool {
     termination::is_early(task, task.state_since, context.update_config().monitor)
 }
 
-fn has_passed(context: &ServiceContext<'_>, seen: &ObservedTask<'_>, next: &mut Plan) -> bool {
+fn has_passed(context: &ServiceContext<'_>, seen: &ObservedTask<'_>, next: &mut NextSteps) -> bool {
     passes_at(context, seen).is_some_and(|at| next.is_due(context.view, at))
 }
 

@@ -13,7 +13,9 @@ use flotilla_model::{Availability, Placement, Slot, Task, Update, UpdateState};
 use flotilla_state::projects::ROLLBACK_PREFIX;
 use flotilla_state::{Command, ServiceChange, TaskStep};
 
-use super::{ObservedTask, Plan, ServiceContext, after, failover, restarts, termination, trial};
+use super::{
+    NextSteps, ObservedTask, ServiceContext, after, failover, restarts, termination, trial,
+};
 use crate::view::{TaskObservation, services};
 
 /// The delay before a task is stopped to free capacity for its successor. A new leader finds no capacity until the
@@ -118,7 +120,7 @@ pub(super) enum SlotAction {
     Update,
 }
 
-pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
+pub(super) fn advance(context: &ServiceContext<'_>, next: &mut NextSteps) {
     if context.spec.mode.is_job() {
         return complete(context, next);
     }
@@ -236,7 +238,7 @@ fn retire_former(
     context: &ServiceContext<'_>,
     tasks: &[ObservedTask<'_>],
     serving: &mut ServingSlots,
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) {
     let newest = (0..tasks.len()).rev().find(|at| {
         let seen = &tasks[*at];
@@ -262,7 +264,7 @@ fn is_next(
     context: &ServiceContext<'_>,
     seen: &ObservedTask<'_>,
     former: &[ObservedTask<'_>],
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) -> bool {
     if !stops_first(context, former) {
         return false;
@@ -296,7 +298,7 @@ fn is_moved(context: &ServiceContext<'_>, former: &[ObservedTask<'_>]) -> bool {
 pub(super) fn slot_action(
     context: &ServiceContext<'_>,
     tasks: &[ObservedTask<'_>],
-    next: &mut Plan,
+    next: &mut NextSteps,
 ) -> SlotAction {
     let Some(newest) = tasks.iter().rfind(|seen| seen.is_live()) else {
         return SlotAction::Nothing;
@@ -375,7 +377,12 @@ fn has_to_leave(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
 
 /// Adds a replacement task. The old task keeps running until the new one is created or running, depending on the update
 /// order.
-fn replace(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask<'_>], next: &mut Plan) {
+fn replace(
+    context: &ServiceContext<'_>,
+    slot: Slot,
+    tasks: &[ObservedTask<'_>],
+    next: &mut NextSteps,
+) {
     // If the last attempt failed, the restart delay applies.
     let Some(mut step) = restarts::next_in(context, slot, tasks) else {
         return;
@@ -407,7 +414,7 @@ fn replace(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask<'_>],
 }
 
 /// Ends the update once its last tasks have run for long enough.
-fn complete(context: &ServiceContext<'_>, next: &mut Plan) {
+fn complete(context: &ServiceContext<'_>, next: &mut NextSteps) {
     let update = context.service.update.as_ref();
     let Some(update) = update.filter(|update| update.state.is_in_progress()) else {
         return;

@@ -5,7 +5,7 @@ pub const ATTEMPTS: usize = 3;
 
 /// The cause of a failed create or start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum FailureCause {
     /// The engine has another container with the name, or is creating one.
     NameTaken,
     /// A connection to an engine failed, or the image was removed from the node meanwhile.
@@ -35,7 +35,7 @@ pub enum Step {
     GiveUp,
 }
 
-impl Failure {
+impl FailureCause {
     /// Returns the next step after `tried` nodes, including this one. `may_own_name` is true while the engine may still
     /// be processing an earlier leader's copy of the create.
     pub fn next_step(self, tried: usize, may_own_name: bool) -> Step {
@@ -66,13 +66,17 @@ mod tests {
         use Step::{GiveUp, OtherNode, Retry};
         let attempts = [(1, true), (ATTEMPTS - 1, false), (ATTEMPTS, false)];
         for (failure, steps, ends_task) in [
-            (Failure::NameTaken, [Retry, GiveUp, GiveUp], false),
-            (Failure::Transient, [OtherNode, OtherNode, GiveUp], false),
-            (Failure::NoAddresses, [OtherNode; 3], true),
-            (Failure::Node, [OtherNode, OtherNode, GiveUp], true),
-            (Failure::Store, [GiveUp; 3], false),
-            (Failure::VolumeNotReady, [GiveUp; 3], false),
-            (Failure::Permanent, [GiveUp; 3], true),
+            (FailureCause::NameTaken, [Retry, GiveUp, GiveUp], false),
+            (
+                FailureCause::Transient,
+                [OtherNode, OtherNode, GiveUp],
+                false,
+            ),
+            (FailureCause::NoAddresses, [OtherNode; 3], true),
+            (FailureCause::Node, [OtherNode, OtherNode, GiveUp], true),
+            (FailureCause::Store, [GiveUp; 3], false),
+            (FailureCause::VolumeNotReady, [GiveUp; 3], false),
+            (FailureCause::Permanent, [GiveUp; 3], true),
         ] {
             let actual = attempts.map(|(tried, may_own)| failure.next_step(tried, may_own));
             assert_eq!(actual, steps, "{failure:?}");

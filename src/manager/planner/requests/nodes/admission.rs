@@ -12,7 +12,7 @@ use crate::view::Settings;
 
 /// An engine that should be in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct DesiredNode {
     /// The engine's endpoint.
     pub endpoint: Endpoint,
     /// The node's name. The default is the engine's host name.
@@ -23,7 +23,7 @@ pub struct Member {
     pub assumed: bool,
 }
 
-impl Member {
+impl DesiredNode {
     /// Returns the engine at an endpoint, without further settings.
     pub const fn at(endpoint: Endpoint) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl Member {
 
 /// Returns the reason why an engine with these facts cannot join.
 pub fn rejection_reason(
-    member: &Member,
+    member: &DesiredNode,
     facts: &Facts,
     cluster: ClusterId,
     joined: &[Arc<Node>],
@@ -59,7 +59,12 @@ pub fn rejection_reason(
 }
 
 /// Returns the name of a new node: the given one, or its host's with a number if that is taken.
-pub fn name(member: &Member, facts: &Facts, settings: &Settings, joined: &[Arc<Node>]) -> NodeName {
+pub fn name(
+    member: &DesiredNode,
+    facts: &Facts,
+    settings: &Settings,
+    joined: &[Arc<Node>],
+) -> NodeName {
     // A name that the configuration gives to one engine is not available to others, even if they join first.
     let given = &settings.configured_names;
     let joined = joined.iter().map(|node| &node.info.name);
@@ -71,7 +76,7 @@ pub fn name(member: &Member, facts: &Facts, settings: &Settings, joined: &[Arc<N
 }
 
 /// Returns the name for an engine in errors before it has joined.
-pub fn provisional_name(member: &Member) -> NodeName {
+pub fn provisional_name(member: &DesiredNode) -> NodeName {
     let from_endpoint = member
         .endpoint
         .published_address()

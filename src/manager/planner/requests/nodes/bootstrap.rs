@@ -9,7 +9,7 @@
 use flotilla_model::{Endpoint, Node, NodeId};
 use flotilla_state::Cluster;
 
-use crate::requests::nodes::admission::Member;
+use crate::requests::nodes::admission::DesiredNode;
 
 /// An engine to contact.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,12 +17,12 @@ pub struct Contact {
     /// The engine's node, or `None` if it has not joined.
     pub node: Option<NodeId>,
     /// The engine's endpoint, name and address.
-    pub member: Member,
+    pub member: DesiredNode,
 }
 
 /// Combines the nodes of the state with the engines of the configuration. The second value has one sentence for each
 /// setting without effect.
-pub fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, Vec<String>) {
+pub fn contacts(cluster: &Cluster, given: Vec<DesiredNode>) -> (Vec<Contact>, Vec<String>) {
     let mut contacts = Vec::new();
     let mut notices = Vec::new();
     let mut nodes: Vec<_> = cluster.nodes().collect();
@@ -31,7 +31,7 @@ pub fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, Vec<Str
         match node.endpoint.parse::<Endpoint>() {
             Ok(endpoint) => contacts.push(Contact {
                 node: Some(node.id),
-                member: Member {
+                member: DesiredNode {
                     endpoint,
                     name: Some(node.name.clone()),
                     address: node.address.clone(),
@@ -84,7 +84,7 @@ pub fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, Vec<Str
     (contacts, notices)
 }
 
-fn without_effect(node: &Node, member: &Member) -> Option<String> {
+fn without_effect(node: &Node, member: &DesiredNode) -> Option<String> {
     let name = member.name.as_ref().filter(|name| **name != node.name);
     let address = member
         .address
@@ -145,12 +145,12 @@ mod tests {
         }
     }
 
-    fn given(text: &str, address: Option<&str>) -> Member {
+    fn given(text: &str, address: Option<&str>) -> DesiredNode {
         let (name, endpoint) = match text.split_once('=') {
             Some((name, endpoint)) => (Some(name.parse().expect("a name")), endpoint),
             None => (None, text),
         };
-        Member {
+        DesiredNode {
             endpoint: endpoint.parse().expect("an endpoint"),
             name,
             address: address.map(str::to_owned),
@@ -158,7 +158,7 @@ mod tests {
         }
     }
 
-    fn check(cluster: &Cluster, given: Vec<Member>, expected: &[&str], notices: &[&str]) {
+    fn check(cluster: &Cluster, given: Vec<DesiredNode>, expected: &[&str], notices: &[&str]) {
         let (contacts, reported) = contacts(cluster, given);
         let shown: Vec<_> = contacts
             .iter()

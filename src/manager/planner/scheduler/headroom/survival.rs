@@ -80,7 +80,7 @@ impl Standby {
 
 /// A plan: the distribution of a lost node's containers over the others.
 #[derive(Debug, Clone)]
-struct Plan {
+struct LossDistribution {
     digest: u64,
     /// The generic resources that were tracked.
     tracked: BTreeSet<String>,
@@ -90,7 +90,7 @@ struct Plan {
 /// The plans for the loss of each node.
 #[derive(Debug, Clone, Default)]
 pub struct Survival {
-    plans: BTreeMap<NodeId, Plan>,
+    plans: BTreeMap<NodeId, LossDistribution>,
     plan_count: u64,
 }
 
@@ -128,7 +128,7 @@ impl Survival {
             if !packing.unschedulable.is_empty() {
                 at_risk.push(lost.node);
             } else if let Some(digest) = lost.digest {
-                let plan = Plan {
+                let plan = LossDistribution {
                     digest,
                     tracked: tracked.clone(),
                     takes: packing.takes,
@@ -145,7 +145,7 @@ impl Survival {
     }
 }
 
-impl Plan {
+impl LossDistribution {
     fn is_still_valid(
         &self,
         lost: &Standby,

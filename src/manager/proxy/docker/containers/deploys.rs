@@ -10,7 +10,7 @@
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::{Match, Operation};
-use flotilla_model::deploy::{ComposeService, Member, Role};
+use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::{Caller, ContainerId, Placement};
 use flotilla_planner::deploys::requests::{
     failure_message, failure_of, is_recent, unnoticed_failures,
@@ -127,7 +127,7 @@ async fn start(
     proxy: &Proxy,
     exchange: Exchange,
     placement: &Placement,
-    member: &Member,
+    member: &DeployMember,
 ) -> Outcome {
     let deploys = &proxy.manager.deploys;
     let request = placement.request;
@@ -179,7 +179,7 @@ fn check_still_wanted(
     let now = cluster
         .placement(successor.request)
         .or_else(|| cluster.successor_of(successor.request));
-    let is_wanted = |member: &Member| member.is_successor() || member.serves();
+    let is_wanted = |member: &DeployMember| member.is_successor() || member.serves();
     if now.is_some_and(|now| now.deploy.as_deref().is_none_or(is_wanted)) {
         return Ok(());
     }

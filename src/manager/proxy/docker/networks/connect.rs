@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::networks::members::{Change, Member, with_ids};
+use api_compat::networks::members::{Change, ConnectRequest, with_ids};
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::error_text::ErrorText;
 use api_compat::protocol::route::Operation;
@@ -48,7 +48,7 @@ impl EndpointRequest {
     async fn read(mut exchange: Exchange) -> Result<Self, ApiError> {
         let body = exchange.read_json().await?;
         let operation = exchange.route.operation;
-        let Member {
+        let ConnectRequest {
             container,
             forced,
             address,
@@ -85,7 +85,7 @@ impl EndpointRequest {
     }
 }
 
-fn member_in(operation: Operation, body: &[u8]) -> Result<Member, ApiError> {
+fn member_in(operation: Operation, body: &[u8]) -> Result<ConnectRequest, ApiError> {
     match operation {
         Operation::NetworkConnect => Change::Connect.read(body),
         _ => Change::Disconnect.read(body),
