@@ -14,6 +14,8 @@ use super::orders;
 use super::tour::Tour;
 
 const VOLUMES: [&str; 3] = ["shop_pgdata", "shop_uploads", "shop_static"];
+/// Limit: the images reach a new standby one at a time, and a critical alert begins if that takes a minute.
+const LATE_IMAGES: &str = "VolumeProblem *volume shop_*image*";
 
 /// Deploys the unchanged file.
 pub(super) fn deploy(tour: &mut Tour<'_>) -> Result<Expected> {
@@ -63,11 +65,12 @@ pub(super) fn standby_copies(tour: &mut Tour<'_>) -> Result<Expected> {
     // Limit: a host that returns after a failover restarts the containers that are older than the protection.
     tour.docker("compose up -d --force-recreate")?;
     wait_for_copies(tour)?;
+    // The delay of an alert restarts only after 5 seconds without a problem. The next step must not inherit this one's.
+    thread::sleep(Duration::from_secs(10));
     Ok(Expected {
         release: Some(tour.checkout.release()),
         outage: Duration::from_secs(75),
-        // Limit: the images reach the standby one at a time, and a critical alert begins if that takes a minute.
-        passing_alerts: vec!["VolumeProblem *volume shop_*image*".to_owned()],
+        passing_alerts: vec![LATE_IMAGES.to_owned()],
         ..Expected::default()
     })
 }
@@ -93,6 +96,7 @@ pub(super) fn power_cut(tour: &mut Tour<'_>) -> Result<Expected> {
             "cluster *(QuorumAtRisk)".to_owned(),
         ],
         alerts: alerts_of_lost_host("FIRING", node, &manager),
+        passing_alerts: vec![LATE_IMAGES.to_owned()],
         ..Expected::default()
     })
 }
