@@ -19,40 +19,20 @@ pub const FEATURE_LEVEL: u32 = 13;
 /// matter only for replaying old entries.
 pub const BASE_LEVEL: u32 = 13;
 
-/// The feature level that adds sharing of engine TLS files between managers.
-pub(crate) const TLS_FILES: u32 = 2;
-
-/// The feature level that adds rescheduling.
+/// The feature level that adds rescheduling, overlay networks and services.
 pub(crate) const MOVES: u32 = 2;
-
-/// The feature level that adds overlay networks.
-pub(crate) const OVERLAYS: u32 = 2;
-
-/// The feature level that adds services.
-pub(crate) const SERVICES: u32 = 2;
-
 /// The feature level that adds cancellable moves, retention of replaced containers, and endpoint changes.
 pub(crate) const SAFE_MOVES: u32 = 3;
 /// The feature level that adds files from clients.
 pub(crate) const UPLOADS: u32 = 4;
-/// The feature level that adds node agents and encrypted networks.
-pub(crate) const AGENTS: u32 = 5;
-/// The feature level that adds backups and standby copies of volumes.
-pub(crate) const PROTECTION: u32 = 6;
 /// The feature level that adds roles, teams and the audit log.
 pub(crate) const ACCESS: u32 = 7;
-/// The feature level that adds Docker sockets with limited rights.
-pub(crate) const SCOPED_SOCKETS: u32 = 8;
-/// The feature level that adds key rotation.
-pub(crate) const KEY_ROTATION: u32 = 8;
 /// The feature level that adds disks, alerts and the stored history.
 pub(crate) const MONITORING: u32 = 9;
 /// The feature level that adds holds on volumes, and moves of the volumes of services.
 pub(crate) const VOLUME_RECOVERY: u32 = 10;
 /// The feature level at which updates try a new version first, and keep the last good spec.
 pub(crate) const SAFE_UPDATES: u32 = 10;
-/// The feature level at which the cluster chooses the host ports of tasks.
-pub(crate) const TASK_PORTS: u32 = 10;
 /// The feature level at which stored times follow a change of the leader's clock.
 pub(crate) const TIME_CHANGES: u32 = 10;
 /// The feature level that adds the owners of ports, changes of owners, users and the builders of teams.
@@ -67,7 +47,7 @@ pub(crate) const REVISIONS: u32 = 13;
 pub struct Envelope {
     /// The layout of the envelope.
     pub format: u32,
-    /// The lowest feature level that understands the body.
+    /// The feature level below which the command is rejected.
     pub feature_level: u32,
     /// The request that the command belongs to.
     pub request_id: RequestId,
@@ -104,6 +84,18 @@ pub enum BadEnvelope {
     /// The bytes are not a command.
     #[error("the command cannot be read")]
     InvalidResponse(#[from] serde_json::Error),
+}
+
+impl Command {
+    /// Returns the feature level that a cluster needs for this command. Every log has the [`BASE_LEVEL`], so only a later
+    /// command, or a new field that must not be ignored, needs a level here.
+    pub const fn feature_level(&self) -> u32 {
+        if let Self::RaiseFeatureLevel { level } = self {
+            *level
+        } else {
+            1
+        }
+    }
 }
 
 impl Envelope {

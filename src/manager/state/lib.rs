@@ -21,7 +21,6 @@ pub mod connections;
 pub mod deferred;
 mod deploys;
 mod envelope;
-mod feature_levels;
 mod files;
 mod format1;
 mod image_ids;
@@ -94,9 +93,8 @@ pub use command::{
 pub use deferred::DeferredJob;
 pub use deploys::{DeployStep, Participant};
 use envelope::{
-    ACCESS, AGENTS, DEPLOYS, KEY_ROTATION, MONITORING, MOVES, OVERLAYS, OWNERS, PROTECTION,
-    REVISIONS, SAFE_MOVES, SAFE_UPDATES, SCOPED_SOCKETS, SERVICES, TASK_PORTS, TIME_CHANGES,
-    TLS_FILES, UPLOADS, VOLUME_RECOVERY,
+    ACCESS, DEPLOYS, MONITORING, MOVES, OWNERS, REVISIONS, SAFE_MOVES, SAFE_UPDATES, TIME_CHANGES,
+    UPLOADS, VOLUME_RECOVERY,
 };
 pub use envelope::{BASE_LEVEL, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT};
 pub use files::NewFile;

@@ -91,20 +91,6 @@ pub enum ProtectionStep {
     BeginRestore,
 }
 
-impl ProtectionStep {
-    /// Returns true if the step needs the feature level [`VOLUME_RECOVERY`].
-    pub(super) const fn needs_volume_recovery(&self) -> bool {
-        matches!(
-            self,
-            Self::AddLabels { .. }
-                | Self::Arrived { .. }
-                | Self::SetBackupDirectory { .. }
-                | Self::Found(_)
-                | Self::BeginRestore
-        )
-    }
-}
-
 /// A change to the [`BackupRepository`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -128,33 +128,6 @@ pub enum TaskStep {
     },
 }
 
-impl TaskStep {
-    /// Returns true if the step needs the feature level [`SAFE_UPDATES`](crate::SAFE_UPDATES).
-    pub(super) const fn needs_safe_updates(&self) -> bool {
-        matches!(
-            self,
-            Self::Add {
-                uses_previous: true,
-                ..
-            } | Self::Proven { .. }
-        )
-    }
-
-    /// Returns true if the step needs the feature level [`SAFE_MOVES`].
-    pub(super) const fn needs_safe_moves(&self) -> bool {
-        matches!(
-            self,
-            Self::Add { moved: Some(_), .. }
-                | Self::Ended {
-                    is_observed: true,
-                    ..
-                }
-                | Self::Cancel { .. }
-                | Self::Settle { .. }
-        )
-    }
-}
-
 pub(super) fn step_tasks(
     cluster: &mut Cluster,
     id: ServiceId,

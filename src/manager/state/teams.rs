@@ -36,17 +36,6 @@ pub enum TeamStep {
     Assign(Option<TeamName>, BTreeSet<Object>),
 }
 
-impl TeamStep {
-    /// Returns true if a manager below [`OWNERS`](crate::OWNERS) would not understand the step.
-    pub(super) fn needs_owners(&self) -> bool {
-        match self {
-            Self::Set { after, .. } => !after.withdrawn.is_empty() || after.builder().is_some(),
-            Self::Assign(..) => true,
-            Self::Remove(_) | Self::Pulled(..) => false,
-        }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct TeamRecord {
     #[serde(serialize_with = "write_team", deserialize_with = "read_team")]

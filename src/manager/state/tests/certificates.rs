@@ -127,7 +127,7 @@ fn in_use(world: &World, at: i64) -> Vec<u8> {
 fn a_former_ca_stays_in_use_while_a_client_needs_it() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel {
-        level: crate::KEY_ROTATION,
+        level: crate::ACCESS,
     });
     for command in [
         authority(0),
@@ -154,7 +154,7 @@ fn a_former_ca_stays_in_use_while_a_client_needs_it() {
 fn a_rotation_leaves_no_certificate_that_could_be_forged() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel {
-        level: crate::KEY_ROTATION,
+        level: crate::ACCESS,
     });
     for command in [
         authority(0),

@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn a_manager_is_on_one_node_at_most() {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel { level: SERVICES });
+    world.ok(Command::RaiseFeatureLevel { level: MOVES });
     let manager = |number| ManagerId::from_bytes([number; 16]);
     let locate = |number, on: Option<u8>| Command::LocateManager {
         manager: manager(number),

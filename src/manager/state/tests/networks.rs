@@ -239,7 +239,7 @@ fn disconnect_is_deferred_until_the_node_returns() {
 #[test]
 fn aliases_last_until_disconnect() {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
+    world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(add_network(1, None, None));
     world.ok(Command::Reserve(reservation(1, "c1", 1)));
     let request = request(1);
@@ -395,7 +395,7 @@ fn remove_node(number: u8) -> Command {
 #[test]
 fn overlay_assigns_a_number_to_each_node() {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
+    world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(add_overlay(1, "10.9.0.0/26", &[]));
     assert_eq!(
         world.refused(add_overlay(2, "10.9.0.0/16", &[])),
@@ -418,7 +418,7 @@ fn overlay_assigns_a_number_to_each_node() {
 #[test]
 fn rejoining_node_keeps_its_number() {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
+    world.ok(Command::RaiseFeatureLevel { level: MOVES });
     // After the log is lost, the network is recovered from one node, with the numbers of all known nodes.
     world.ok(add_overlay(1, "10.9.0.0/26", &[(2, 3), (9, 1)]));
     assert_eq!(numbers(&world), "2=3");
@@ -438,7 +438,7 @@ fn rejoining_node_keeps_its_number() {
 #[test]
 fn retired_numbers_are_reused_last() {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
+    world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(add_overlay(1, "10.9.0.0/26", &[(1, 1), (2, 2)]));
     let mut replace = |gone: u8, new: u8, expected: &str| {
         world.ok(remove_node(gone));
@@ -457,7 +457,7 @@ fn retired_numbers_are_reused_last() {
 #[test]
 fn a_network_is_renumbered_once_and_to_a_free_number() {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
+    world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(add_overlay(1, "10.1.0.0/16", &[]));
     world.ok(add_overlay(2, "10.2.0.0/16", &[]));
     for (from, to, expected) in [(1, 2, 1), (1, 7, 7), (1, 8, 7)] {

@@ -38,7 +38,7 @@ fn add(number: u8, name: &str, port: u16) -> Command {
 impl World {
     pub(super) fn with_swarm() -> Self {
         let mut world = Self::new();
-        world.ok(Command::RaiseFeatureLevel { level: SERVICES });
+        world.ok(Command::RaiseFeatureLevel { level: MOVES });
         let spec = String::new();
         let version = None;
         world.ok(Command::SetSwarm { spec, version });
