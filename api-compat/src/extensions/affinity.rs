@@ -10,12 +10,13 @@
 //!
 //! **Invariant**: an [`Affinity`] knows nothing about nodes; the caller tests it against each name or label value.
 
-use std::fmt;
+use derive_more::Display;
 
 use crate::extensions::constraint::{self, Parts, Pattern, Problem};
 
 /// A rule that places a container with, or away from, another container or an image.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Display)]
+#[display("{text}")]
 pub struct Affinity {
     text: String,
     subject: Subject,
@@ -82,12 +83,6 @@ impl Affinity {
     /// Returns true if the pattern matches the name or value. Ignores negation.
     pub fn names(&self, value: &str) -> bool {
         self.pattern.is_match(value)
-    }
-}
-
-impl fmt::Display for Affinity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

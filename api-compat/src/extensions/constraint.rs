@@ -11,9 +11,9 @@
 //! **Invariant**: every [`Constraint`] is satisfied or violated by some value. An invalid expression is rejected with a
 //! suggestion.
 
-use std::fmt;
 use std::net::IpAddr;
 
+use derive_more::Display;
 use ipnet::IpNet;
 use regex::bytes::Regex;
 
@@ -21,7 +21,8 @@ use crate::go::regexp;
 use crate::networks::cidr;
 
 /// A condition on a node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Display)]
+#[display("{text}")]
 pub struct Constraint {
     text: String,
     key: Key,
@@ -31,27 +32,37 @@ pub struct Constraint {
 }
 
 /// The property of a node that is compared.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub enum Key {
     /// `node`: its name or its ID.
+    #[display("node")]
     Node,
     /// `node.id`
+    #[display("node.id")]
     NodeId,
     /// `node.hostname`: the machine's host name, or the node's name.
+    #[display("node.hostname")]
     Hostname,
     /// `node.ip`, compared with an address or a network.
+    #[display("node.ip")]
     Address,
     /// `node.role`
+    #[display("node.role")]
     Role,
     /// `node.platform.os`
+    #[display("node.platform.os")]
     Os,
     /// `node.platform.arch`
+    #[display("node.platform.arch")]
     Arch,
     /// `node.labels.NAME`
+    #[display("node.labels.{_0}")]
     NodeLabel(String),
     /// `engine.labels.NAME`
+    #[display("engine.labels.{_0}")]
     EngineLabel(String),
     /// `NAME` alone: a label of the node or its engine, or a property that the engine reports.
+    #[display("{_0}")]
     Bare(String),
 }
 
@@ -157,12 +168,6 @@ impl Constraint {
     }
 }
 
-impl fmt::Display for Constraint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
 /// The text determines everything else, so comparing it is enough.
 impl PartialEq for Constraint {
     fn eq(&self, other: &Self) -> bool {
@@ -171,23 +176,6 @@ impl PartialEq for Constraint {
 }
 
 impl Eq for Constraint {}
-
-impl fmt::Display for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node => f.write_str("node"),
-            Self::NodeId => f.write_str("node.id"),
-            Self::Hostname => f.write_str("node.hostname"),
-            Self::Address => f.write_str("node.ip"),
-            Self::Role => f.write_str("node.role"),
-            Self::Os => f.write_str("node.platform.os"),
-            Self::Arch => f.write_str("node.platform.arch"),
-            Self::NodeLabel(name) => write!(f, "node.labels.{name}"),
-            Self::EngineLabel(name) => write!(f, "engine.labels.{name}"),
-            Self::Bare(name) => f.write_str(name),
-        }
-    }
-}
 
 fn read(text: &str) -> Result<Constraint, Problem> {
     let parts = split(text)?;

@@ -2,10 +2,11 @@
 //!
 //! Source: distribution/reference as vendored by moby 28.5.2, and its error texts.
 
-use std::fmt;
+use derive_more::Display;
 
 /// A fully qualified reference: `docker.io/library/busybox:latest`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{}", self.with_suffix(self.repository()))]
 pub struct ImageRef {
     /// The registry's host, `docker.io` if none was given.
     pub domain: String,
@@ -159,12 +160,6 @@ impl ImageRef {
             }
         }
         name
-    }
-}
-
-impl fmt::Display for ImageRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.with_suffix(self.repository()))
     }
 }
 

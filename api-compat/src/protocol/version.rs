@@ -7,13 +7,16 @@
 
 use std::fmt;
 
+use derive_more::Display;
+
 use crate::protocol::error::ApiError;
 
 /// An Engine API version such as `1.51`.
 ///
 /// The engine's pattern allows more parts (`1.41.7`). They count only when the range is checked, because every feature
 /// of the engine is tied to a version of two parts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{major}.{minor}")]
 pub struct ApiVersion {
     /// The part before the dot.
     pub major: u32,
@@ -76,12 +79,6 @@ fn parts(text: &str) -> impl Iterator<Item = u32> {
             part.parse().unwrap_or(u32::MAX)
         }
     })
-}
-
-impl fmt::Display for ApiVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
-    }
 }
 
 /// The error for a version outside the supported range.

@@ -9,6 +9,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -18,22 +19,14 @@ use super::names;
 use crate::protocol::error::ApiError;
 
 /// Distinguishes secrets from configs, which are otherwise handled alike.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "lowercase")]
 pub enum Kind {
     /// A secret.
     Secret,
     /// A config.
     Config,
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Secret => "secret",
-            Self::Config => "config",
-        })
-    }
 }
 
 impl Kind {

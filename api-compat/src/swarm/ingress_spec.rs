@@ -3,10 +3,10 @@
 //! **Invariant**: a label that would have no effect is rejected.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use derive_more::Display;
 use ipnet::IpNet;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
@@ -57,7 +57,8 @@ enum HttpPorts {
 }
 
 /// A host and a path prefix.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Display)]
+#[display("{}/{}", self.host, self.path.get(1..).unwrap_or_default())]
 pub struct Route {
     /// A name in lower-case ASCII (Punycode), which may begin with `*.`. Empty for all hosts.
     pub host: String,
@@ -316,17 +317,6 @@ fn ascii_host(name: &str) -> Option<String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_allowed);
     name.split('.').all(is_label).then(|| name.to_owned())
-}
-
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}/{}",
-            self.host,
-            self.path.get(1..).unwrap_or_default()
-        )
-    }
 }
 
 impl Tls {

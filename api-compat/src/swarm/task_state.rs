@@ -4,14 +4,17 @@
 //!
 //! **Invariant**: a task's state only advances. A restart creates a new task in the same slot.
 
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The current or desired state of a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[display("{}", self.name())]
 pub enum TaskState {
     /// The task has been created.
     New,
@@ -105,12 +108,6 @@ impl TaskState {
     /// Returns true if the task has ended or will never run.
     pub fn is_terminal(self) -> bool {
         self > Self::Running
-    }
-}
-
-impl fmt::Display for TaskState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

@@ -3,11 +3,11 @@
 //! **Invariant**: nothing here interprets a value.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use api_compat::extensions::values as lenient;
 use clap::{ArgAction, Args as _};
+use derive_more::Display;
 use flotilla_cli::Base;
 use serde::Deserialize;
 
@@ -515,24 +515,17 @@ fn text_or_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Stri
 }
 
 /// The source of a setting.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub enum Origin {
     /// On the command line.
+    #[display("--{_0}")]
     Flag(&'static str),
     /// In the environment.
+    #[display("{_0}")]
     Variable(String),
     /// In the file.
+    #[display("`{_0}` in {}", _1.display())]
     Key(&'static str, PathBuf),
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Flag(key) => write!(f, "--{key}"),
-            Self::Variable(name) => f.write_str(name),
-            Self::Key(key, path) => write!(f, "`{key}` in {}", path.display()),
-        }
-    }
 }
 
 /// The three sources of settings, highest priority first.

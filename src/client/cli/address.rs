@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::{fmt, io};
 
 use clap::Args;
+use derive_more::Display;
 use flotilla_model::{BadEndpoint, Endpoint};
 
 use crate::{Base, Environment, default_socket};
@@ -80,30 +81,23 @@ pub enum Error {
 }
 
 /// The source of the manager's address.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub enum Origin {
     /// `--host`
+    #[display("--host")]
     Flag,
     /// A positional argument.
+    #[display("MANAGER")]
     Argument,
     /// An environment variable.
+    #[display("{_0}")]
     Variable(&'static str),
     /// A docker context.
+    #[display("docker context {_0}")]
     Context(String),
     /// No source; the default applies.
+    #[display("default")]
     Default,
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Argument => f.write_str("MANAGER"),
-            Self::Flag => f.write_str("--host"),
-            Self::Variable(name) => f.write_str(name),
-            Self::Context(name) => write!(f, "docker context {name}"),
-            Self::Default => f.write_str("default"),
-        }
-    }
 }
 
 /// The address of a manager.

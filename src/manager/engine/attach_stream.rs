@@ -22,16 +22,12 @@ const BUFFER_BYTES: usize = 4096;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A container's standard input and output.
+#[derive(derive_more::Debug)]
+#[debug("AttachStream")]
 pub(crate) struct AttachStream {
     connection: Connection,
     /// The output that has not been discarded. It begins with the header of a frame.
     output: Vec<u8>,
-}
-
-impl std::fmt::Debug for AttachStream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AttachStream").finish_non_exhaustive()
-    }
 }
 
 impl AttachStream {

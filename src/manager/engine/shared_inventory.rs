@@ -39,33 +39,19 @@ pub struct SharedInventory {
 
 /// Decides how a container with the cluster's labels is listed. That depends on the committed state, which this crate
 /// does not know.
+#[derive(derive_more::Debug)]
+#[debug("Classifier")]
 pub struct Classifier(pub Box<Classify>);
 
 type Classify = dyn Fn(&Inventory, &Container) -> Classification + Send + Sync;
 
-impl std::fmt::Debug for Classifier {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Classifier")
-    }
-}
-
 /// The dirty set of containers that have or had published ports.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Publishers {
     changed: Mutex<Option<BTreeSet<ContainerId>>>,
     revision: watch::Sender<u64>,
     /// Signals changes that may concern node agents.
     routing: watch::Sender<()>,
-}
-
-impl Default for Publishers {
-    fn default() -> Self {
-        Self {
-            changed: Mutex::default(),
-            revision: watch::Sender::new(0),
-            routing: watch::Sender::new(()),
-        }
-    }
 }
 
 impl Publishers {

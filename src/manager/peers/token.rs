@@ -2,7 +2,6 @@
 //!
 //! The issuer's fingerprint authenticates the cluster, and the secret authenticates the joining manager.
 
-use std::fmt;
 use std::str::FromStr;
 
 /// Bytes of each of the two parts.
@@ -11,7 +10,8 @@ pub(super) const PART_BYTES: usize = 16;
 const PREFIX: &str = "FLOTILLA-1-";
 
 /// A join token. Its holder can become a manager, and so root on every node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Debug)]
+#[debug("Token")]
 pub struct Token {
     /// The fingerprint of the managers' issuer.
     pub(super) issuer: [u8; PART_BYTES],
@@ -29,12 +29,6 @@ impl Token {
     pub fn reveal(&self) -> String {
         let [issuer, secret] = [self.issuer, self.secret].map(u128::from_be_bytes);
         format!("{PREFIX}{issuer:032x}-{secret:032x}")
-    }
-}
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token")
     }
 }
 

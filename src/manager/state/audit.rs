@@ -1,8 +1,8 @@
 //! Checks the invariants of a cluster. The simulator does so after every step, an operator on request.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
+use derive_more::Display;
 use flotilla_model::{
     Name, NameHolder, Network, NetworkBinding, Node, NodeId, Overlay, Placement, SubnetLayout,
     Task, Volume, VolumeLocation, VolumeOrigin,
@@ -16,14 +16,8 @@ use crate::tombstones::Tombstones;
 use crate::{Cluster, DeferredJob, FEATURE_LEVEL};
 
 /// The description of a violated invariant.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub struct Broken(String);
-
-impl fmt::Display for Broken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// Lists all broken invariants. Scans the whole cluster.
 pub fn audit(cluster: &Cluster) -> Vec<Broken> {

@@ -3,7 +3,6 @@
 //! **Invariant**: only recorded certificates are accepted, and revocation is permanent.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use flotilla_model::{ClientAccess, ClientCertificate, ClientName, Digest, Serial};
@@ -16,18 +15,13 @@ use crate::{Change, Cluster, OWNERS, Refusal};
 const KEPT_AFTER_EXPIRY: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The cluster's certificate authority. Every manager can sign with it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("Authority")]
 pub struct Authority {
     /// Its own certificate, as PEM.
     pub certificate: String,
     /// The private key, encrypted like create specs.
     pub sealed_key: Vec<u8>,
-}
-
-impl fmt::Debug for Authority {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Authority")
-    }
 }
 
 impl Cluster {

@@ -1,8 +1,8 @@
 //! The client or manager behind a request, and its permissions.
 
-use std::fmt;
 use std::net::IpAddr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{ClientCertificate, ClientName, ClientRole, Serial, TeamName};
@@ -19,7 +19,8 @@ impl From<Realm> for u32 {
 }
 
 /// The source of a request or command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{identity}")]
 pub struct Caller {
     /// The name of a user or in a client certificate, `local` for another account of this host, or a manager.
     pub identity: String,
@@ -90,11 +91,5 @@ impl Caller {
     /// Returns true if the caller may see an object with this owner.
     pub fn sees(&self, owner: Option<&TeamName>) -> bool {
         self.team.is_none() || self.team.as_ref() == owner
-    }
-}
-
-impl fmt::Display for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.identity)
     }
 }

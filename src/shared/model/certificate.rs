@@ -1,8 +1,8 @@
 //! Client certificates.
 
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -122,7 +122,7 @@ impl Serial {
 }
 
 /// A client's name. Several certificates may have the same one.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClientName(String);
 
@@ -172,12 +172,6 @@ impl TryFrom<String> for ClientName {
 impl From<ClientName> for String {
     fn from(name: ClientName) -> Self {
         name.0
-    }
-}
-
-impl fmt::Display for ClientName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -6,7 +6,6 @@
 //!
 //! **Invariant**: callers provide the nonces, and no key is ever shown.
 
-use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -29,6 +28,8 @@ pub const NONCE_BYTES: usize = NONCE_LEN;
 pub struct DecryptionError;
 
 /// Encrypts with the current key of a [`Keyring`], and decrypts with any of its keys.
+#[derive(derive_more::Debug)]
+#[debug("Seal")]
 pub struct Seal(RwLock<Arc<Keys>>);
 
 struct Keys {
@@ -38,12 +39,6 @@ struct Keys {
 }
 
 struct Cipher(LessSafeKey, Prk);
-
-impl fmt::Debug for Seal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Seal")
-    }
-}
 
 impl From<Keyring> for Seal {
     fn from(keyring: Keyring) -> Self {

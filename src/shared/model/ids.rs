@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// An invalid ID.
@@ -140,12 +141,6 @@ hex_id!(
 
 fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
-    read_hex(text, &mut bytes)?;
-    Some(bytes)
-}
-
-/// Decodes `text`, which must fill `bytes` exactly.
-pub(super) fn read_hex(text: &str, bytes: &mut [u8]) -> Option<()> {
     let digits = text.as_bytes();
     if digits.len() != 2 * bytes.len() {
         return None;
@@ -153,7 +148,7 @@ pub(super) fn read_hex(text: &str, bytes: &mut [u8]) -> Option<()> {
     for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
         *byte = hex_digit(pair[0])? << 4 | hex_digit(pair[1])?;
     }
-    Some(())
+    Some(bytes)
 }
 
 /// Decodes a digit. Only lower case is valid, because engines print IDs in lower case and compare them as text.
@@ -266,8 +261,11 @@ impl TaskId {
 }
 
 /// A node's name, unique in the cluster. `docker info` shows it, and `node/container` uses it. Cheap to copy.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display, derive_more::Debug,
+)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{_0}")]
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
@@ -307,18 +305,6 @@ impl TryFrom<String> for NodeName {
 impl From<NodeName> for String {
     fn from(name: NodeName) -> Self {
         name.0.as_ref().to_owned()
-    }
-}
-
-impl fmt::Display for NodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for NodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

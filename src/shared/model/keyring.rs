@@ -2,8 +2,6 @@
 //!
 //! **Invariant**: a key that may have encrypted something is never dropped, and no key is ever shown.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::Digest;
@@ -14,20 +12,15 @@ use crate::files::Hasher;
 pub type Key = [u8; KEY_BYTES];
 
 /// The content of `seal-key`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(deny_unknown_fields)]
+#[debug("Keyring({})", self.generation())]
 pub struct Keyring {
     /// The keys of earlier generations, from 0. They only decrypt.
     retired: Vec<Key>,
     current: Key,
     /// The keys that leaders have proposed for the next generation. The log decides which one becomes current.
     pending: Vec<Key>,
-}
-
-impl fmt::Debug for Keyring {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Keyring({})", self.generation())
-    }
 }
 
 impl From<Key> for Keyring {

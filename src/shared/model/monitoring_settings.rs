@@ -1,6 +1,5 @@
 //! The cluster settings for disks, graphs and alerts, and their form as text.
 
-use std::fmt;
 use std::time::Duration;
 
 use api_compat::extensions::values as lenient;
@@ -53,7 +52,8 @@ pub enum AlertFormat {
 }
 
 /// The URL of a webhook. All but its host may be secret.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("{}", self.redacted())]
 pub struct Webhook(String);
 
 impl Webhook {
@@ -93,12 +93,6 @@ impl Webhook {
             && !host.is_empty()
             && path != "/(hidden)";
         is_valid.then_some(webhook).ok_or(SettingError::Webhook)
-    }
-}
-
-impl fmt::Debug for Webhook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.redacted())
     }
 }
 

@@ -1,14 +1,16 @@
 //! Names: each is unique in the cluster for its kind of object.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{NetworkId, Realm, RequestId};
 
 /// The kind of object that a name belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "lowercase")]
 pub enum NameKind {
     /// A container.
     Container,
@@ -16,16 +18,6 @@ pub enum NameKind {
     Network,
     /// A volume.
     Volume,
-}
-
-impl fmt::Display for NameKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Container => "container",
-            Self::Network => "network",
-            Self::Volume => "volume",
-        })
-    }
 }
 
 /// The key of a name.

@@ -1,10 +1,10 @@
 //! A node: one engine as a member of the cluster.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use api_compat::images::platform;
 use api_compat::protocol::version::ApiVersion;
+use derive_more::Display;
 use flotilla_protocol::agent::{Keys, Kind};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -183,9 +183,10 @@ pub struct EngineFacts {
 }
 
 /// The availability of a node, as in swarm mode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[display(rename_all = "lowercase")]
 pub enum Availability {
     /// The node accepts new containers.
     #[default]
@@ -196,43 +197,26 @@ pub enum Availability {
     Drain,
 }
 
-impl fmt::Display for Availability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Active => "active",
-            Self::Pause => "pause",
-            Self::Drain => "drain",
-        })
-    }
-}
-
 /// A node's committed status. It does not change while the node is merely suspect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "lowercase")]
 pub enum NodeStatus {
     /// Not reached yet.
     Joining,
     /// Reachable and schedulable.
     Ready,
     /// Lost.
+    #[display("down: {reason}")]
     Down {
         /// The human-readable reason.
         reason: String,
     },
 }
 
-impl fmt::Display for NodeStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Joining => f.write_str("joining"),
-            Self::Ready => f.write_str("ready"),
-            Self::Down { reason } => write!(f, "down: {reason}"),
-        }
-    }
-}
-
 /// An operating system and an architecture, in Docker's terms (`linux`, `amd64`).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{os}/{arch}")]
 pub struct Platform {
     /// The operating system.
     pub os: String,
@@ -251,12 +235,6 @@ impl Platform {
     pub fn runs(&self, other: &Self) -> bool {
         let older = |pair: (&str, &str)| matches!(pair, ("amd64", "386") | ("arm64", "arm"));
         self == other || self.os == other.os && older((self.arch.as_str(), other.arch.as_str()))
-    }
-}
-
-impl fmt::Display for Platform {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.os, self.arch)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Cluster settings. They are replicated, so that all managers make the same decisions.
 
-use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use derive_more::Display;
 use flotilla_protocol::Subnet;
 use flotilla_protocol::ingress::HEALTH_PORT;
 use serde::{Deserialize, Serialize};
@@ -140,9 +140,10 @@ impl Default for RandomPorts {
 }
 
 /// The strategy that chooses among the nodes that fit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display)]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
+#[display(rename_all = "lowercase")]
 pub enum Strategy {
     /// The node with the most resources left. Containers spread over the nodes.
     #[default]
@@ -151,16 +152,6 @@ pub enum Strategy {
     Binpack,
     /// Any node.
     Random,
-}
-
-impl fmt::Display for Strategy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Spread => "spread",
-            Self::Binpack => "binpack",
-            Self::Random => "random",
-        })
-    }
 }
 
 /// An invalid strategy name.

@@ -4,10 +4,12 @@
 
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// An amount of CPU and memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display)]
+#[display("{} and {}", Cpus(self.cpu_nanos), Memory(self.memory_bytes))]
 pub struct Resources {
     /// Billionths of a CPU, as in Docker's `NanoCpus`.
     pub cpu_nanos: u64,
@@ -98,24 +100,15 @@ impl Resources {
     }
 }
 
-impl fmt::Display for Resources {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} and {}",
-            Cpus(self.cpu_nanos),
-            Memory(self.memory_bytes)
-        )
-    }
-}
-
 /// One of the two resources.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// Memory, in bytes.
+    #[display("memory")]
     Memory,
     /// CPU, in billionths.
+    #[display("CPU")]
     Cpu,
 }
 
@@ -134,15 +127,6 @@ impl Kind {
             Self::Memory => Memory(amount).to_string(),
             Self::Cpu => Cpus(amount).to_string(),
         }
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Memory => "memory",
-            Self::Cpu => "CPU",
-        })
     }
 }
 

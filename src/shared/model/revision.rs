@@ -1,15 +1,16 @@
 //! The history of a Compose project or a stack. See `docs/development/architecture/revisions.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
+use derive_more::Display;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{BlobId, ContainerId, Digest, FileId, RequestId, TeamName};
 
 /// A Compose project or a stack.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[display("{} {}", self.kind(), self.name)]
 pub struct ProjectKey {
     /// Its name.
     pub name: String,
@@ -107,11 +108,5 @@ impl ProjectKey {
     /// Returns `stack` or `project`.
     pub const fn kind(&self) -> &'static str {
         if self.is_stack { "stack" } else { "project" }
-    }
-}
-
-impl fmt::Display for ProjectKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind(), self.name)
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! **Invariant**: a parsed spec has at least one target, and all its targets are measurable.
 
-use std::fmt;
 use std::time::Duration;
 
 use api_compat::extensions::labels::SCALE;
 use api_compat::extensions::values as lenient;
 use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
+use derive_more::Display;
 
 /// The label suffixes.
 const OPTIONS: [&str; 6] = ["", ".cpu", ".connections", ".requests", ".calm", ".mode"];
@@ -34,24 +34,17 @@ pub struct ScaleSpec {
 }
 
 /// A load metric.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum Measure {
     /// Cores in use.
+    #[display("cores")]
     Cpu,
     /// Open ingress connections. In HTTP mode, requests in progress.
+    #[display("connections")]
     Connections,
     /// New connections a second. In HTTP mode, requests.
+    #[display("requests a second")]
     Requests,
-}
-
-impl fmt::Display for Measure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Cpu => "cores",
-            Self::Connections => "connections",
-            Self::Requests => "requests a second",
-        })
-    }
 }
 
 /// Why a service's autoscaling labels cannot work.

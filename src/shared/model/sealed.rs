@@ -1,15 +1,13 @@
 //! Encrypted data in the state.
 
-use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::read_hex;
-
 /// Bytes that only managers can decrypt. In the log they are hexadecimal text.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(try_from = "String", into = "String")]
+#[debug("Sealed({} bytes)", _0.len())]
 pub struct Sealed(Arc<[u8]>);
 
 impl Sealed {
@@ -24,28 +22,18 @@ impl Sealed {
     }
 }
 
-impl fmt::Debug for Sealed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Sealed({} bytes)", self.0.len())
-    }
-}
-
 impl TryFrom<String> for Sealed {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let mut bytes = vec![0; text.len() / 2];
-        read_hex(&text, &mut bytes).ok_or("encrypted data is not hexadecimal")?;
+        let bytes = hex::decode(text).map_err(|_| "encrypted data is not hexadecimal")?;
         Ok(Self::new(bytes))
     }
 }
 
 impl From<Sealed> for String {
     fn from(sealed: Sealed) -> Self {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let digits =
-            |byte: &u8| [byte >> 4, byte & 15].map(|it| char::from(DIGITS[usize::from(it)]));
-        sealed.0.iter().flat_map(digits).collect()
+        hex::encode(sealed.0)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Teams: the owners of objects, with their quotas and grants.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{Endpoint, Grant, Resources};
@@ -62,7 +62,7 @@ impl Team {
 }
 
 /// A team's name. It is also valid as the first part of an image's name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(try_from = "String", into = "String")]
 pub struct TeamName(Arc<String>);
 
@@ -113,12 +113,6 @@ impl TryFrom<String> for TeamName {
 impl From<TeamName> for String {
     fn from(name: TeamName) -> Self {
         name.as_str().to_owned()
-    }
-}
-
-impl fmt::Display for TeamName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -77,17 +77,13 @@ struct Link {
 }
 
 /// Issues sign-in links and authenticates browsers.
+#[derive(derive_more::Debug)]
+#[debug("Gate")]
 pub struct Gate {
     seal: Arc<Seal>,
     sign_in: SignIn,
     /// Keyed by token hash, so that lookup timing reveals nothing about tokens.
     links: BTreeMap<Vec<u8>, Link>,
-}
-
-impl std::fmt::Debug for Gate {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Gate")
-    }
 }
 
 impl Gate {

@@ -48,21 +48,12 @@ pub(crate) trait Converging: Sync {
 }
 
 /// The requests for rounds of planning, and how far they are served.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Rounds {
     /// The number of the last request.
     requested: watch::Sender<u64>,
     /// The number of the last request that a finished round has seen.
     served: watch::Sender<u64>,
-}
-
-impl Default for Rounds {
-    fn default() -> Self {
-        Self {
-            requested: watch::Sender::new(0),
-            served: watch::Sender::new(0),
-        }
-    }
 }
 
 impl Rounds {

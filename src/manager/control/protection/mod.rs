@@ -24,7 +24,7 @@ mod standbys;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
-use std::{fmt, io};
+use std::io;
 
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
@@ -45,13 +45,9 @@ use crate::leader::term::Term;
 use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
 
 /// Produces what `flotilla backup` writes.
+#[derive(derive_more::Debug)]
+#[debug("StateSource")]
 pub struct StateSource(pub Box<dyn Fn() -> BoxStream<'static, io::Result<Bytes>> + Send + Sync>);
-
-impl fmt::Debug for StateSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StateSource")
-    }
-}
 
 /// Protects the data of volumes.
 #[derive(Debug)]

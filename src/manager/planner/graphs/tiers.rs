@@ -3,7 +3,8 @@
 //! **Invariant**: each tier keeps a fixed number of frames, so storage is bounded whatever the clock does.
 
 use std::collections::BTreeSet;
-use std::fmt;
+
+use derive_more::Display;
 
 /// The seconds that a frame of each tier covers, and the number of frames that it keeps. The first tier holds an hour at
 /// the shortest interval.
@@ -50,7 +51,8 @@ impl Period {
 }
 
 /// Identifies a frame. It is also the name of its file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{tier}-{at}")]
 pub struct FrameId {
     tier: usize,
     /// The end of the time that it covers, in seconds since the Unix epoch.
@@ -71,12 +73,6 @@ impl FrameId {
             at: at.parse().ok().filter(|at| (0..1 << 40).contains(at))?,
         };
         (id.to_string() == name).then_some(id)
-    }
-}
-
-impl fmt::Display for FrameId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.tier, self.at)
     }
 }
 

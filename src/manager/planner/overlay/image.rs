@@ -3,7 +3,6 @@
 //!
 //! **Invariant**: the tag is a content hash, so a node that has the tag has the right image.
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use api_compat::extensions::labels;
@@ -51,7 +50,8 @@ impl Program {
 }
 
 /// An image that an engine can import.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{} for {}", self.name(), self.architecture)]
 pub struct SwitchImage {
     program: Program,
     executable: Bytes,
@@ -134,8 +134,7 @@ impl SwitchImage {
     pub fn tag(&self) -> &str {
         self.tag.get_or_init(|| {
             let hash = digest(&SHA256, &self.executable);
-            let bytes = hash.as_ref()[..HASH_BYTES].iter();
-            bytes.map(|byte| format!("{byte:02x}")).collect()
+            hex::encode(&hash.as_ref()[..HASH_BYTES])
         })
     }
 
@@ -167,12 +166,6 @@ impl SwitchImage {
     /// Returns the image's files as a tar archive.
     pub fn archive(&self) -> Vec<u8> {
         archive(FILE, &self.executable)
-    }
-}
-
-impl fmt::Debug for SwitchImage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} for {}", self.name(), self.architecture)
     }
 }
 

@@ -114,14 +114,8 @@ impl Drop for SocketFile {
 }
 
 /// Counts the open connections, so that a shutdown can wait for them.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Open(Arc<watch::Sender<usize>>);
-
-impl Default for Open {
-    fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(0)))
-    }
-}
 
 /// One open connection or stream.
 #[derive(Debug)]

@@ -81,9 +81,10 @@ pub struct OpenedRepository {
 }
 
 /// The body of `POST /flotilla/v1/repository`.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
+#[debug("RepositoryRequest")]
 pub struct RepositoryRequest {
     /// `s3:https://HOST/BUCKET/PREFIX`, `s3:https://BUCKET.HOST/PREFIX` or `NODE:/PATH`.
     pub location: String,
@@ -103,12 +104,6 @@ pub struct RepositoryRequest {
     pub proxy: Option<String>,
     /// The hosts that are reached without the proxy, as in `NO_PROXY`.
     pub no_proxy: Option<String>,
-}
-
-impl std::fmt::Debug for RepositoryRequest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RepositoryRequest")
-    }
 }
 
 /// The repository for backups.

@@ -1,15 +1,16 @@
 //! The roles of clients and of dashboard users.
 
-use std::fmt;
 use std::str::FromStr;
 
 use api_compat::extensions::values;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The permissions of a client.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
+#[display("{}", self.name())]
 pub enum ClientRole {
     /// Has full access, equivalent to root on every node.
     #[default]
@@ -67,12 +68,6 @@ impl FromStr for ClientRole {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let role = values::keyword(text, &Self::ALL.map(|role| (role.name(), role)));
         role.ok_or("expected admin, operator, viewer, discovery or deployer")
-    }
-}
-
-impl fmt::Display for ClientRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

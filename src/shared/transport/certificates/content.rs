@@ -2,8 +2,6 @@
 //!
 //! **Invariant**: the private key is never logged, and leaves this process only encrypted.
 
-use std::fmt;
-
 use flotilla_model::encryption::{NONCE_BYTES, Seal};
 use flotilla_model::{NodeId, Sealed};
 use jiff::Timestamp;
@@ -13,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use x509_parser::parse_x509_certificate;
 
 /// The content of `ca.pem`, `cert.pem` and `key.pem`.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
+#[debug("TlsContent")]
 pub struct TlsContent {
     /// The CAs trusted for the peer's certificate.
     pub ca: String,
@@ -22,12 +21,6 @@ pub struct TlsContent {
     pub cert: String,
     /// The local private key.
     pub key: String,
-}
-
-impl fmt::Debug for TlsContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TlsContent")
-    }
 }
 
 impl TlsContent {

@@ -6,7 +6,6 @@
 //! **Invariant**: every client must present a certificate. Session resumption is disabled, since it would skip
 //! verification.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -51,6 +50,8 @@ pub enum Server {
 }
 
 /// Signs a certificate for each connection.
+#[derive(derive_more::Debug)]
+#[debug("ClusterServer")]
 pub struct ClusterServer {
     records: Arc<dyn Records>,
     /// Additional names from the operator.
@@ -58,12 +59,6 @@ pub struct ClusterServer {
     key: KeyPair,
     signing_key: Arc<dyn SigningKey>,
     provider: Arc<CryptoProvider>,
-}
-
-impl fmt::Debug for ClusterServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterServer")
-    }
 }
 
 impl Server {
@@ -173,16 +168,12 @@ pub(super) fn settings(
 }
 
 /// Accepts only certificates that the cluster has on record.
+#[derive(derive_more::Debug)]
+#[debug("Recorded")]
 struct RevocationVerifier {
     signed: Arc<dyn ClientCertVerifier>,
     records: Arc<dyn Records>,
     provider: Arc<CryptoProvider>,
-}
-
-impl fmt::Debug for RevocationVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Recorded")
-    }
 }
 
 impl ClientCertVerifier for RevocationVerifier {

@@ -157,7 +157,7 @@ async fn apply_labels(
 /// Creates a name as engines do: 64 hexadecimal digits.
 fn generated_name() -> String {
     let bytes: [u8; 32] = clock::random_bytes();
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// Creates the volume of `node/name` at once, on that node. Returns its name.
