@@ -143,11 +143,6 @@ impl ListQuery {
         self.filters.get("id")
     }
 
-    /// Returns the values of the `name` filter, regular expressions.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.filters.get("name")
-    }
-
     /// Returns the values of the `label` filter: `name` or `name=value`.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
         self.filters.get("label")

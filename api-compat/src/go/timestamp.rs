@@ -10,16 +10,6 @@ use jiff::civil;
 use crate::go::strconv::{self, quote};
 use crate::protocol::error::ApiError;
 
-/// Parses `1136073600` or `1136073600.000000001`; `None` if empty. The error message is Go's.
-pub fn parse_unix(value: &str) -> Result<Option<Timestamp>, ApiError> {
-    if value.is_empty() {
-        return Ok(None);
-    }
-    unix(value)
-        .map(Some)
-        .map_err(|error| ApiError::bad_parameter(error.to_string()))
-}
-
 /// Parses every form: a Unix time, an RFC 3339 time or a part of one, or a Go duration before `now`; `None` if empty.
 pub fn parse(value: &str, now: Timestamp) -> Result<Option<Timestamp>, ApiError> {
     if value.is_empty() {
@@ -386,18 +376,12 @@ mod tests {
             "99999999999999999",
             "failed to parse value as time or duration: \"99999999999999999\"",
         );
-        let strict = parse_unix("5m").map_err(|error| error.message);
-        assert_eq!(
-            strict,
-            Err("strconv.ParseInt: parsing \"5m\": invalid syntax".to_owned())
-        );
     }
 
     proptest! {
         #[test]
         fn arbitrary_values_do_not_panic(value in "[-+0-9TZz:.,hmsnuµ ]{0,24}") {
             let _ = parse(&value, now());
-            let _ = parse_unix(&value);
         }
 
         #[test]

@@ -33,20 +33,12 @@ pub fn sole_platform(inspected: &[u8]) -> Option<(String, String)> {
     is_known.then(|| (os.into_owned(), arch.into_owned()))
 }
 
-/// Returns the ports that the image exposes, such as `80/tcp`.
-pub fn exposed_ports(inspected: &[u8]) -> Vec<String> {
-    let view = View::parse(inspected).ok();
-    let exposed = view.and_then(|view| view.at(&["Config", "ExposedPorts"]));
-    let members = exposed.into_iter().flat_map(|ports| ports.members());
-    members.map(|port| port.key.into_owned()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const BUILT: &str = r#"{"Id":"sha256:aa","Created":"1970-01-01T00:00:07.000000005Z","Os":"linux",
-        "Architecture":"arm64","Config":{"ExposedPorts":{"80/tcp":{},"53/udp":{}}}}"#;
+        "Architecture":"arm64"}"#;
 
     #[test]
     fn reads_fields_missing_from_lists() {
@@ -55,7 +47,6 @@ mod tests {
         assert_eq!(built_nanos(inspected), 5);
         let arm = ("linux".to_owned(), "arm64".to_owned());
         assert_eq!(sole_platform(inspected), Some(arm));
-        assert_eq!(exposed_ports(inspected), ["80/tcp", "53/udp"]);
     }
 
     #[test]
@@ -75,10 +66,7 @@ mod tests {
         ] {
             let response = response.as_bytes();
             assert_eq!((identity(response), sole_platform(response)), (None, None));
-            assert_eq!(
-                (built_nanos(response), exposed_ports(response)),
-                (0, Vec::new())
-            );
+            assert_eq!(built_nanos(response), 0);
         }
     }
 }

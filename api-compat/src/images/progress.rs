@@ -92,21 +92,6 @@ impl Merger {
         succeeded.map(|(index, _)| index).collect()
     }
 
-    /// Returns the line for a skipped node, such as one that is down.
-    pub fn skipped(&self, node: &str, reason: &str) -> String {
-        match self.operation {
-            Operation::Pull => format!(
-                "{{\"status\":{},\"id\":{}}}",
-                quote(&format!("Skipped: {reason}")),
-                quote(node)
-            ),
-            Operation::Load => {
-                let text = format!("Skipped {node}: {reason}\n");
-                format!("{{\"stream\":{}}}", quote(&text))
-            }
-        }
-    }
-
     /// Returns the initial lines, one for each queued node.
     pub fn begin(&self) -> Vec<String> {
         let waiting = self.nodes.iter().filter(|node| node.is_queued);
@@ -458,15 +443,6 @@ mod tests {
             "n1+; n1> Status: s; n1.; n2! denied",
             "Waiting for other nodes/n2; Pull complete/n1; Pull failed/n2; Status: s; error: 1 of 2 nodes failed: n2: denied",
         );
-    }
-
-    #[test]
-    fn skipped_node_is_reported() {
-        let nodes = || ["n1".to_owned()];
-        let pull = Merger::pull(nodes(), 1).skipped("n2", "it is down");
-        assert_eq!(pull, r#"{"status":"Skipped: it is down","id":"n2"}"#);
-        let load = Merger::load(nodes()).skipped("n2", "it is down");
-        assert_eq!(load, r#"{"stream":"Skipped n2: it is down\n"}"#);
     }
 
     #[test]

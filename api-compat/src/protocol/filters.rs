@@ -54,8 +54,6 @@ pub const IMAGES: &[&str] = &[
     "until",
     "node",
 ];
-/// Keys of `GET /images/search`.
-pub const IMAGE_SEARCH: &[&str] = &["is-automated", "is-official", "stars"];
 /// Keys of `GET /networks`, including Flotilla's `node`.
 pub const NETWORKS: &[&str] = &[
     "dangling", "driver", "id", "label", "name", "scope", "type", "node",
@@ -211,13 +209,6 @@ impl Filters {
         self.exact_match(key, source) || self.get(key).any(|prefix| source.starts_with(prefix))
     }
 
-    /// Returns true if `key` has no values or one of them equals `source` or, as a regular expression, occurs in it.
-    ///
-    /// Compiles the patterns on every call. For many sources use [`Self::patterns`].
-    pub fn pattern_match(&self, key: &str, source: &str) -> bool {
-        self.patterns(key).is_match(source)
-    }
-
     /// Returns the values of `key` as compiled patterns.
     pub fn patterns(&self, key: &str) -> Patterns {
         let share = PATTERNS_MAX_BYTES / self.get(key).count().max(16);
@@ -330,10 +321,10 @@ mod tests {
     fn patterns_share_one_memory_limit() {
         let long = "a".repeat(5000);
         let mut filters = filters(r#"{"name":["a{5000}", "^/web$"]}"#);
-        assert!(filters.pattern_match("name", &long));
+        assert!(filters.patterns("name").is_match(&long));
         (0..1000).for_each(|number| filters.add("name", &number.to_string()));
-        assert!(!filters.pattern_match("name", &long));
-        assert!(filters.pattern_match("name", "/web"));
+        assert!(!filters.patterns("name").is_match(&long));
+        assert!(filters.patterns("name").is_match("/web"));
     }
 
     #[track_caller]
@@ -389,13 +380,13 @@ mod tests {
         assert!(some.exact_match("absent", "x") && some.exact_match("none", "x"));
         assert!(some.fuzzy_match("n", "web.12") && !some.fuzzy_match("n", "a web.1"));
         for found in ["my-web-1", "/x", "abba", "("] {
-            assert!(some.pattern_match("n", found), "{found}");
+            assert!(some.patterns("n").is_match(found), "{found}");
         }
         for unmatched in ["we", "/xx", "x"] {
-            assert!(!some.pattern_match("n", unmatched), "{unmatched}");
+            assert!(!some.patterns("n").is_match(unmatched), "{unmatched}");
         }
         let off = filters(r#"{"off":{"a":false}}"#);
-        assert!(!off.exact_match("off", "a") && off.pattern_match("off", "a"));
+        assert!(!off.exact_match("off", "a") && off.patterns("off").is_match("a"));
     }
 
     #[test]
@@ -446,7 +437,7 @@ mod tests {
         #[test]
         fn arbitrary_filters_round_trip(json in r#"[\[\]{}:,"a()*\\|true]{0,30}"#, source in ".{0,8}") {
             if let Ok(filters) = Filters::parse(&json) {
-                let _ = filters.pattern_match("a", &source);
+                let _ = filters.patterns("a").is_match(&source);
                 let _ = filters.bool_or("a", false);
                 prop_assert_eq!(Filters::parse(&filters.to_json()), Ok(filters));
             }

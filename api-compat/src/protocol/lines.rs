@@ -23,12 +23,6 @@ impl Lines {
         Some(self.0.split_to(end + 1).freeze())
     }
 
-    /// Removes and returns the remaining bytes, if any.
-    pub fn take_rest(&mut self) -> Option<Bytes> {
-        let rest = self.0.split();
-        (!rest.is_empty()).then(|| rest.freeze())
-    }
-
     /// Returns true if the buffer exceeds the maximum line length. Call it after taking all complete lines.
     pub fn is_too_long(&self) -> bool {
         self.0.len() > LINE_MAX_BYTES
@@ -50,8 +44,8 @@ mod tests {
                 taken.extend(std::iter::from_fn(|| lines.take()));
             }
             assert_eq!(taken, ["one\r\n", "two\n", "\n"], "{size}");
-            assert_eq!(lines.take_rest().as_deref(), Some(&b"rest"[..]));
-            assert_eq!(lines.take_rest(), None);
+            lines.add(b"\n");
+            assert_eq!(lines.take().as_deref(), Some(&b"rest\n"[..]));
         }
     }
 

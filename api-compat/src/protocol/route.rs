@@ -18,7 +18,7 @@ use std::sync::LazyLock;
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use crate::protocol::version::{ApiVersion, split_version_prefix};
+use crate::protocol::version::split_version_prefix;
 
 /// The result of looking up a method and path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub const BAD_REQUEST_BODY: &str = "400 Bad Request";
 pub struct Match {
     /// The requested operation.
     pub operation: Operation,
-    /// The version exactly as in the path, for [`ApiVersion::negotiate`].
+    /// The version exactly as in the path, for [`crate::protocol::version::ApiVersion::negotiate`].
     pub version: Option<String>,
     /// The name of the object, decoded; empty for operations without one.
     pub name: String,
@@ -65,7 +65,7 @@ enum Verb {
 }
 
 macro_rules! operations {
-    ($($(#[$doc:meta])* $operation:ident $name:literal $verb:ident $pattern:literal $(since $minor:literal)?;)*) => {
+    ($($(#[$doc:meta])* $operation:ident $name:literal $verb:ident $pattern:literal;)*) => {
         /// An operation of the Engine API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Operation {
@@ -83,16 +83,6 @@ macro_rules! operations {
             /// Returns a short constant name for logs and metrics, such as `container.inspect`.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$operation => $name,)* }
-            }
-
-            /// Returns the API version that added the operation, if later than [`ApiVersion::MIN`].
-            ///
-            /// Engine 28 serves its routes to every version. From 29 on, an older version gets 404.
-            pub fn min_version(self) -> Option<ApiVersion> {
-                match self {
-                    $($(Self::$operation => Some(ApiVersion::new(1, $minor)),)?)*
-                    _ => None,
-                }
             }
 
             fn pattern(self) -> &'static str {
@@ -119,7 +109,7 @@ operations! {
 
     ContainerList "container.list" Get "/containers/json";
     ContainerCreate "container.create" Post "/containers/create";
-    ContainerPrune "container.prune" Post "/containers/prune" since 25;
+    ContainerPrune "container.prune" Post "/containers/prune";
     ContainerInspect "container.inspect" Get "/containers/{name:.*}/json";
     ContainerTop "container.top" Get "/containers/{name:.*}/top";
     ContainerLogs "container.logs" Get "/containers/{name:.*}/logs";
@@ -164,12 +154,12 @@ operations! {
     ImageCreate "image.create" Post "/images/create";
     ImagePush "image.push" Post "/images/{name:.*}/push";
     ImageTag "image.tag" Post "/images/{name:.*}/tag";
-    ImagePrune "image.prune" Post "/images/prune" since 25;
+    ImagePrune "image.prune" Post "/images/prune";
     ImageRemove "image.remove" Delete "/images/{name:.*}";
-    DistributionInspect "distribution.inspect" Get "/distribution/{name:.*}/json" since 30;
+    DistributionInspect "distribution.inspect" Get "/distribution/{name:.*}/json";
 
     Build "build.run" Post "/build";
-    BuildPrune "build.prune" Post "/build/prune" since 31;
+    BuildPrune "build.prune" Post "/build/prune";
     BuildCancel "build.cancel" Post "/build/cancel";
     Session "build.session" Post "/session";
     Grpc "build.grpc" Post "/grpc";
@@ -179,14 +169,14 @@ operations! {
     NetworkCreate "network.create" Post "/networks/create";
     NetworkConnect "network.connect" Post "/networks/{id:.*}/connect";
     NetworkDisconnect "network.disconnect" Post "/networks/{id:.*}/disconnect";
-    NetworkPrune "network.prune" Post "/networks/prune" since 25;
+    NetworkPrune "network.prune" Post "/networks/prune";
     NetworkRemove "network.remove" Delete "/networks/{id:.*}";
 
     VolumeList "volume.list" Get "/volumes";
     VolumeInspect "volume.inspect" Get "/volumes/{name:.*}";
     VolumeCreate "volume.create" Post "/volumes/create";
-    VolumePrune "volume.prune" Post "/volumes/prune" since 25;
-    VolumeUpdate "volume.update" Put "/volumes/{name:.*}" since 42;
+    VolumePrune "volume.prune" Post "/volumes/prune";
+    VolumeUpdate "volume.update" Put "/volumes/{name:.*}";
     VolumeRemove "volume.remove" Delete "/volumes/{name:.*}";
 
     PluginList "plugin.list" Get "/plugins";
@@ -197,7 +187,7 @@ operations! {
     PluginDisable "plugin.disable" Post "/plugins/{name:.*}/disable";
     PluginPull "plugin.pull" Post "/plugins/pull";
     PluginPush "plugin.push" Post "/plugins/{name:.*}/push";
-    PluginUpgrade "plugin.upgrade" Post "/plugins/{name:.*}/upgrade" since 26;
+    PluginUpgrade "plugin.upgrade" Post "/plugins/{name:.*}/upgrade";
     PluginSet "plugin.set" Post "/plugins/{name:.*}/set";
     PluginCreate "plugin.create" Post "/plugins/create";
 
@@ -221,16 +211,16 @@ operations! {
     TaskList "task.list" Get "/tasks";
     TaskInspect "task.inspect" Get "/tasks/{id}";
     TaskLogs "task.logs" Get "/tasks/{id}/logs";
-    SecretList "secret.list" Get "/secrets" since 25;
-    SecretInspect "secret.inspect" Get "/secrets/{id}" since 25;
-    SecretCreate "secret.create" Post "/secrets/create" since 25;
-    SecretUpdate "secret.update" Post "/secrets/{id}/update" since 25;
-    SecretRemove "secret.remove" Delete "/secrets/{id}" since 25;
-    ConfigList "config.list" Get "/configs" since 30;
-    ConfigInspect "config.inspect" Get "/configs/{id}" since 30;
-    ConfigCreate "config.create" Post "/configs/create" since 30;
-    ConfigUpdate "config.update" Post "/configs/{id}/update" since 30;
-    ConfigRemove "config.remove" Delete "/configs/{id}" since 30;
+    SecretList "secret.list" Get "/secrets";
+    SecretInspect "secret.inspect" Get "/secrets/{id}";
+    SecretCreate "secret.create" Post "/secrets/create";
+    SecretUpdate "secret.update" Post "/secrets/{id}/update";
+    SecretRemove "secret.remove" Delete "/secrets/{id}";
+    ConfigList "config.list" Get "/configs";
+    ConfigInspect "config.inspect" Get "/configs/{id}";
+    ConfigCreate "config.create" Post "/configs/create";
+    ConfigUpdate "config.update" Post "/configs/{id}/update";
+    ConfigRemove "config.remove" Delete "/configs/{id}";
 }
 
 /// A route whose pattern is split into literals, with a placeholder between each two.
@@ -371,12 +361,6 @@ impl Operation {
             Verb::Put => Method::PUT,
             Verb::Delete => Method::DELETE,
         }
-    }
-
-    /// Returns the path of the operation on an engine, such as `/v1.44/containers/<id>/json`: the version, then
-    /// [`Self::target`].
-    pub fn path(self, version: ApiVersion, names: &[&str]) -> String {
-        format!("/v{version}{}", self.target(names))
     }
 
     /// Returns the path of the operation without a version, such as `/containers/<id>/json`.
@@ -600,14 +584,14 @@ mod tests {
     #[test]
     fn every_operation_path_round_trips() {
         for &operation in Operation::ALL {
-            let path = operation.path(ApiVersion::MAX, &["one", "two"]);
+            let path = operation.target(&["one", "two"]);
             let Lookup::Found(found) = lookup(&operation.method(), &path, None) else {
                 panic!("{path} has no route");
             };
             assert_eq!(found.operation, operation, "{path}");
         }
-        let built = Operation::ContainerInspect.path(ApiVersion::new(1, 44), &["a b/ü%?"]);
-        assert_eq!(built, "/v1.44/containers/a%20b/%C3%BC%25%3F/json");
+        let built = Operation::ContainerInspect.target(&["a b/ü%?"]);
+        assert_eq!(built, "/containers/a%20b/%C3%BC%25%3F/json");
     }
 
     proptest! {
@@ -618,7 +602,7 @@ mod tests {
 
         #[test]
         fn escaped_names_round_trip(name in "[a-zA-Z0-9 %?#üß:@+_-]{1,20}") {
-            let path = Operation::ImageInspect.path(ApiVersion::MAX, &[&name]);
+            let path = Operation::ImageInspect.target(&[&name]);
             let Lookup::Found(found) = lookup(&Method::GET, &path, None) else { panic!("{path}") };
             prop_assert_eq!(found.name, name);
         }

@@ -129,24 +129,6 @@ const DNS_FIELDS: [(&str, Type, &str); 3] = [
 ];
 
 impl ContainerSpec {
-    /// Returns true if the spec defines a health check.
-    pub fn has_healthcheck(&self) -> bool {
-        self.health_test().is_some_and(|first| first != "NONE")
-    }
-
-    /// Returns true if the spec disables the image's health check.
-    pub fn no_healthcheck(&self) -> bool {
-        self.health_test() == Some("NONE")
-    }
-
-    fn health_test(&self) -> Option<&str> {
-        self.config
-            .get("Healthcheck")?
-            .get("Test")?
-            .get(0)?
-            .as_str()
-    }
-
     pub(super) fn read(container: &Fields<'_>) -> Result<Self, ApiError> {
         let mut config = Map::new();
         let mut host = Map::new();

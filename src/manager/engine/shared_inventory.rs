@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use flotilla_model::inventory::{
-    Classification, Contact, Container, Found, Inventory, Node, NodeCounts, NodeTotals, SortKey,
+    Classification, Contact, Container, Found, Inventory, Node, NodeCounts, SortKey,
 };
-use flotilla_model::{ContainerId, Key, NetworkId, NodeId, PublishedPort};
+use flotilla_model::{ContainerId, Key, NetworkId, NodeId};
 use flotilla_runtime::clock;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raft_store::watch;
@@ -436,59 +436,14 @@ impl SharedInventory {
         self.read().labelled(key, value)
     }
 
-    /// See [`Inventory::totals`].
-    pub fn totals(&self, node: &NodeId) -> NodeTotals {
-        self.read().totals(node).cloned().unwrap_or_default()
-    }
-
     /// See [`Inventory::counts`].
     pub fn counts(&self, node: &NodeId) -> NodeCounts {
         self.read().counts(node)
     }
 
-    /// See [`Inventory::publisher`].
-    pub fn publisher(&self, node: &NodeId, port: &PublishedPort) -> Option<Arc<Container>> {
-        self.read().publisher(node, port).cloned()
-    }
-
-    /// See [`Inventory::exposer`].
-    pub fn exposer(&self, node: &NodeId, port: &PublishedPort) -> Option<Arc<Container>> {
-        self.read().exposer(node, port).cloned()
-    }
-
-    /// See [`Inventory::unmanaged_generic`].
-    pub fn unmanaged_generic(&self, node: &NodeId) -> flotilla_model::generic::GenericUsage {
-        self.read().unmanaged_generic(node)
-    }
-
-    /// See [`Inventory::image_use_count`].
-    pub fn image_use_count(&self, node: &NodeId, image: &str) -> usize {
-        self.read().image_use_count(node, image)
-    }
-
-    /// See [`Inventory::users_of`].
-    pub fn users_of(&self, node: &NodeId, image: &str) -> Vec<Arc<Container>> {
-        self.read().users_of(node, image)
-    }
-
-    /// See [`Inventory::superseded_on`].
-    pub fn superseded_on(&self, node: &NodeId) -> Vec<Arc<Container>> {
-        self.read().superseded_on(node)
-    }
-
-    /// See [`Inventory::mounting_images`].
-    pub fn mounting_images(&self, node: &NodeId) -> Vec<Arc<Container>> {
-        self.read().mounting_images(node)
-    }
-
     /// See [`Inventory::mounting`].
     pub fn mounting(&self, node: &NodeId, volume: &str) -> Vec<Arc<Container>> {
         self.read().mounting(node, volume)
-    }
-
-    /// See [`Inventory::joined`].
-    pub fn joined(&self, node: &NodeId, network: NetworkId) -> Vec<Arc<Container>> {
-        self.read().joined(node, network)
     }
 }
 

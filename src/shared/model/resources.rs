@@ -40,22 +40,6 @@ impl Resources {
         }
     }
 
-    /// Returns the sum, or `None` if it overflows.
-    pub fn checked_add(self, other: Self) -> Option<Self> {
-        Some(Self {
-            cpu_nanos: self.cpu_nanos.checked_add(other.cpu_nanos)?,
-            memory_bytes: self.memory_bytes.checked_add(other.memory_bytes)?,
-        })
-    }
-
-    /// Returns the difference, or `None` if `other` has more of either.
-    pub fn checked_sub(self, other: Self) -> Option<Self> {
-        Some(Self {
-            cpu_nanos: self.cpu_nanos.checked_sub(other.cpu_nanos)?,
-            memory_bytes: self.memory_bytes.checked_sub(other.memory_bytes)?,
-        })
-    }
-
     /// Returns the sum, limited to the largest possible amount.
     pub fn saturating_add(self, other: Self) -> Self {
         Self {
@@ -262,13 +246,7 @@ mod tests {
     fn nothing_wraps() {
         let all = Resources::new(u64::MAX, u64::MAX);
         let one = Resources::new(1, 1);
-        assert_eq!(all.checked_add(one), None);
         assert_eq!(all.saturating_add(one), all);
-        assert_eq!(one.checked_sub(all), None);
         assert_eq!(one.saturating_sub(all), Resources::ZERO);
-        assert_eq!(
-            all.checked_sub(one).and_then(|less| less.checked_add(one)),
-            Some(all)
-        );
     }
 }
