@@ -110,16 +110,12 @@ pub fn update_body(body: &[u8], inspect: &[u8]) -> Result<Vec<u8>, Malformed> {
             let members: Vec<_> = current
                 .map(|(field, json)| format!("{}:{json}", quote(field)))
                 .collect();
-            put(
-                &mut edit,
-                "HostConfig",
-                &format!("{{{}}}", members.join(",")),
-            );
+            edit.put(root, "HostConfig", &format!("{{{}}}", members.join(",")));
         }
     }
-    put(&mut edit, "NetworkingConfig", &networking(inspected));
+    edit.put(root, "NetworkingConfig", &networking(inspected));
     if let Some(address) = inspected.at(&["Config", "MacAddress"]) {
-        put(&mut edit, "MacAddress", address.as_json());
+        edit.put(root, "MacAddress", address.as_json());
     }
     Ok(edit.finish())
 }
@@ -187,15 +183,6 @@ pub fn without_networks(
         edit.replace(mode, quote(first.as_deref().unwrap_or("none")));
     }
     Ok(edit.finish())
-}
-
-/// Sets a top-level member, matching its name case-insensitively.
-pub(crate) fn put(edit: &mut Edit<'_>, field: &str, json: &str) {
-    let root = edit.root();
-    match root.member_folded(field) {
-        Some(member) => edit.replace(member.value, json),
-        None => edit.add(root, field, json),
-    }
 }
 
 fn host_config(root: View<'_>, host: View<'_>) -> Result<Vec<u8>, Malformed> {

@@ -10,7 +10,6 @@ use serde_json::{Map, Value, json};
 
 use crate::containers::compose;
 use crate::containers::create::{Body, Create, HostPort, PortChoice, exposed_ports};
-use crate::containers::recreate::put;
 use crate::extensions::labels::{DRAIN, HTTP, PORT, ROUTE, TLS};
 use crate::extensions::update_order;
 use crate::json::view::View;
@@ -161,15 +160,19 @@ pub fn with_backend_ports(body: &[u8], backends: &[BackendPort]) -> Result<Vec<u
         }
         exposed.insert(backend.key.clone(), json!({}));
     }
-    put(edit, "ExposedPorts", &Value::from(exposed).to_string());
+    edit.put(
+        edit.root(),
+        "ExposedPorts",
+        &Value::from(exposed).to_string(),
+    );
     let bindings = Value::from(bindings);
     match host.filter(View::is_object) {
         Some(host) => match host.member_folded("PortBindings") {
             Some(member) => edit.replace(member.value, bindings.to_string()),
             None => edit.add(host, "PortBindings", &bindings.to_string()),
         },
-        None => put(
-            edit,
+        None => edit.put(
+            edit.root(),
             "HostConfig",
             &json!({"PortBindings": bindings}).to_string(),
         ),

@@ -67,6 +67,14 @@ impl<'a> Edit<'a> {
         self.root
     }
 
+    /// Sets a member of an object, matching its name case-insensitively.
+    pub fn put(&mut self, object: View<'a>, key: &str, json: &str) {
+        match object.member_folded(key) {
+            Some(member) => self.replace(member.value, json),
+            None => self.add(object, key, json),
+        }
+    }
+
     /// Replaces a value with `json`. Changes inside that value are lost.
     pub fn replace(&mut self, value: View<'a>, json: impl Into<String>) {
         self.replaced.push(Patch {

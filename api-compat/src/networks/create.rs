@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use http::StatusCode;
 
-use crate::containers::create::{kind_of, syntax_error};
+use crate::containers::create::{syntax_error, type_error};
 use crate::extensions::labels;
 use crate::json::edit::{Edit, quote};
 use crate::json::view::{Malformed, View};
@@ -194,8 +194,8 @@ pub fn knows_driver(info: &[u8], driver: &str) -> bool {
 pub fn for_engine(spec: &[u8], name: &str, added: &[(&str, &str)]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(spec)?;
     let root = edit.root();
-    put(&mut edit, root, "Name", &quote(name));
-    put(&mut edit, root, "CheckDuplicate", "true");
+    edit.put(root, "Name", &quote(name));
+    edit.put(root, "CheckDuplicate", "true");
     match root.get_folded("Labels").filter(View::is_object) {
         Some(own) => {
             for (key, value) in added {
@@ -210,22 +210,10 @@ pub fn for_engine(spec: &[u8], name: &str, added: &[(&str, &str)]) -> Result<Vec
                 .iter()
                 .map(|(key, value)| format!("{}:{}", quote(key), quote(value)))
                 .collect();
-            put(
-                &mut edit,
-                root,
-                "Labels",
-                &format!("{{{}}}", pairs.join(",")),
-            );
+            edit.put(root, "Labels", &format!("{{{}}}", pairs.join(",")));
         }
     }
     Ok(edit.finish())
-}
-
-fn put<'a>(edit: &mut Edit<'a>, object: View<'a>, field: &str, json: &str) {
-    match object.member_folded(field) {
-        Some(member) => edit.replace(member.value, json),
-        None => edit.add(object, field, json),
-    }
 }
 
 /// Renders a network that does not exist on any engine yet, as a network without containers.
@@ -301,13 +289,6 @@ fn forbidden(message: String) -> ApiError {
     }
 }
 
-fn type_error(value: View<'_>, go_type: String) -> ApiError {
-    ApiError::bad_parameter(format!(
-        "invalid JSON: json: cannot unmarshal {} into Go {go_type}",
-        kind_of(value)
-    ))
-}
-
 fn text<'a>(root: View<'a>, field: &str) -> Result<Cow<'a, str>, ApiError> {
     match root.get_folded(field).filter(|value| !value.is_null()) {
         None => Ok(Cow::Borrowed("")),
@@ -334,7 +315,7 @@ fn labels(root: View<'_>) -> Result<Labels<'_>, ApiError> {
     };
     if !all.is_object() {
         let target = "struct field CreateRequest.Labels of type map[string]string";
-        return Err(type_error(all, target.to_owned()));
+        return Err(type_error(all, target));
     }
     let mut labels = Vec::new();
     for label in all.members() {

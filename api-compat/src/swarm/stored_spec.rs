@@ -16,12 +16,12 @@ use super::service_spec::{Mode, ServiceSpec};
 pub fn completed(text: &str, spec: &ServiceSpec, name: &str) -> Result<String, ApiError> {
     edited(text, |edit| {
         let root = edit.root();
-        put(edit, root, "Name", &quote(name));
+        edit.put(root, "Name", &quote(name));
         if root.get_folded("Labels").is_none() {
-            put(edit, root, "Labels", "{}");
+            edit.put(root, "Labels", "{}");
         }
         // The request may omit `Replicas`, and clients crash without it.
-        put(edit, root, "Mode", &mode(spec.mode));
+        edit.put(root, "Mode", &mode(spec.mode));
     })
 }
 
@@ -199,7 +199,7 @@ pub fn with_file_ids(
                         return Change::Drop;
                     };
                     let pointed = edited(reference.as_json(), |edit| {
-                        put(edit, edit.root(), &format!("{field}ID"), &quote(&id))
+                        edit.put(edit.root(), &format!("{field}ID"), &quote(&id))
                     });
                     pointed.map_or(Change::Keep, Change::Replace)
                 });
@@ -220,12 +220,7 @@ pub fn with_label(text: &str, name: &str, value: Option<&str>) -> Result<String,
     all.remove(name);
     all.extend(value.map(|value| (name.to_owned(), value.to_owned())));
     edited(text, |edit| {
-        put(
-            edit,
-            edit.root(),
-            "Labels",
-            &serde_json::json!(all).to_string(),
-        )
+        edit.put(edit.root(), "Labels", &serde_json::json!(all).to_string())
     })
 }
 
@@ -233,7 +228,7 @@ pub fn with_label(text: &str, name: &str, value: Option<&str>) -> Result<String,
 pub fn with_image(text: &str, image: &str) -> Result<String, ApiError> {
     edited(text, |edit| {
         for container in objects_at(edit.root(), &["TaskTemplate", "ContainerSpec"]) {
-            put(edit, container, "Image", &quote(image));
+            edit.put(container, "Image", &quote(image));
         }
     })
 }
@@ -242,7 +237,7 @@ pub fn with_image(text: &str, image: &str) -> Result<String, ApiError> {
 pub fn with_force_update(text: &str, count: u64) -> Result<String, ApiError> {
     edited(text, |edit| {
         for task in objects_at(edit.root(), &["TaskTemplate"]) {
-            put(edit, task, "ForceUpdate", &count.to_string());
+            edit.put(task, "ForceUpdate", &count.to_string());
         }
     })
 }
@@ -263,13 +258,8 @@ pub fn with_constraints(text: &str, constraints: &[String]) -> Result<String, Ap
     edited(text, |edit| {
         for task in objects_at(edit.root(), &["TaskTemplate"]) {
             match task.get_folded("Placement") {
-                Some(placement) => put(edit, placement, "Constraints", &all),
-                None => put(
-                    edit,
-                    task,
-                    "Placement",
-                    &format!(r#"{{"Constraints":{all}}}"#),
-                ),
+                Some(placement) => edit.put(placement, "Constraints", &all),
+                None => edit.put(task, "Placement", &format!(r#"{{"Constraints":{all}}}"#)),
             }
         }
     })
@@ -319,7 +309,7 @@ pub fn with_defaults(text: &str) -> Result<String, ApiError> {
             for object in
                 objects.filter(|object| object.is_object() && object.get_folded(name).is_none())
             {
-                put(edit, object, name, value);
+                edit.put(object, name, value);
             }
         }
     })
@@ -331,14 +321,6 @@ fn edited(text: &str, change: impl FnOnce(&mut Edit<'_>)) -> Result<String, ApiE
     let mut edit = Edit::new(text.as_bytes()).map_err(|error| invalid(&error))?;
     change(&mut edit);
     String::from_utf8(edit.finish()).map_err(|error| invalid(&error))
-}
-
-/// Sets a member, matching its name case-insensitively.
-fn put<'a>(edit: &mut Edit<'a>, object: View<'a>, name: &str, json: &str) {
-    match object.member_folded(name) {
-        Some(member) => edit.replace(member.value, json),
-        None => edit.add(object, name, json),
-    }
 }
 
 #[cfg(test)]

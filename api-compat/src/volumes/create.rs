@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::containers::create::{kind_of, syntax_error};
+use crate::containers::create::{syntax_error, type_error};
 use crate::go::strconv;
 use crate::json::view::View;
 use crate::protocol::error::ApiError;
@@ -148,7 +148,7 @@ fn text(root: View<'_>, field: &str) -> Result<String, ApiError> {
             .ok_or_else(|| {
                 type_error(
                     value,
-                    &format!("struct field CreateOptions.{field} of type string"),
+                    format!("struct field CreateOptions.{field} of type string"),
                 )
             }),
     }
@@ -179,13 +179,6 @@ fn map(root: View<'_>, field: &str) -> Result<Option<BTreeMap<String, String>>, 
         .map(entry)
         .collect::<Result<_, _>>()
         .map(Some)
-}
-
-fn type_error(value: View<'_>, target: &str) -> ApiError {
-    ApiError::bad_parameter(format!(
-        "invalid JSON: json: cannot unmarshal {} into Go {target}",
-        kind_of(value)
-    ))
 }
 
 #[cfg(test)]

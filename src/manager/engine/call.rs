@@ -25,26 +25,24 @@ pub struct EngineCall {
 }
 
 impl EngineCall {
-    /// Creates a `GET target`.
-    pub fn get(target: impl Into<String>) -> Self {
+    fn new(method: Method, target: String, body: Option<Bytes>) -> Self {
         Self {
-            method: Method::GET,
-            target: target.into(),
-            body: None,
+            method,
+            target,
+            body,
             version: ApiVersion::MAX,
             content_type: None,
         }
     }
 
+    /// Creates a `GET target`.
+    pub fn get(target: impl Into<String>) -> Self {
+        Self::new(Method::GET, target.into(), None)
+    }
+
     /// Creates a `POST target`, with an optional JSON body.
     pub fn post(target: impl Into<String>, body: Option<Bytes>) -> Self {
-        Self {
-            method: Method::POST,
-            target: target.into(),
-            body,
-            version: ApiVersion::MAX,
-            content_type: None,
-        }
+        Self::new(Method::POST, target.into(), body)
     }
 
     /// Returns the same call at another version.
@@ -64,13 +62,7 @@ impl EngineCall {
 
     /// Creates a `DELETE target`.
     pub fn delete(target: impl Into<String>) -> Self {
-        Self {
-            method: Method::DELETE,
-            target: target.into(),
-            body: None,
-            version: ApiVersion::MAX,
-            content_type: None,
-        }
+        Self::new(Method::DELETE, target.into(), None)
     }
 }
 

@@ -27,8 +27,8 @@ pub use self::mounts::Volume;
 pub(crate) use self::networks::endpoints;
 pub use self::networks::{EngineNetwork, NetworkMode, with_network_id};
 pub use self::ports::{HostPort, PortChoice, exposed_ports};
-pub(crate) use self::validation::kind_of;
 pub use self::validation::{check_content_type, check_name, syntax_error};
+pub(crate) use self::validation::{kind_of, type_error};
 
 use self::dependencies::non_network_dependencies;
 use self::fields::{bool_field, keys, strings, text};

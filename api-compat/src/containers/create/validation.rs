@@ -84,6 +84,14 @@ pub fn syntax_error(body: &[u8], malformed: &crate::json::view::Malformed) -> St
     }
 }
 
+/// Returns Go's error for a value that does not fit `target`, such as `value of type volume.CreateOptions`.
+pub(crate) fn type_error(value: View<'_>, target: impl std::fmt::Display) -> ApiError {
+    let kind = kind_of(value);
+    ApiError::bad_parameter(format!(
+        "invalid JSON: json: cannot unmarshal {kind} into Go {target}"
+    ))
+}
+
 /// Returns Go's name for the type of a JSON value.
 pub(crate) fn kind_of(value: View<'_>) -> &'static str {
     match value.as_json().as_bytes() {

@@ -17,6 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::images::inspect::sole_platform;
 use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
 use flotilla_engine::{EngineReply, Host, ListKind};
@@ -63,7 +64,8 @@ impl Images {
             return Ok(());
         }
         let inspected = self.inspect_image(&image).await;
-        match inspected.and_then(|reply| sole_platform(&reply.body)) {
+        let platform = inspected.and_then(|reply| sole_platform(&reply.body));
+        match platform.map(|(os, arch)| Platform { os, arch }) {
             Some(image_platform) if !wanted.runs(&image_platform) => Err(Error::OtherPlatform {
                 image: reference.to_owned(),
                 image_platform,
@@ -372,15 +374,4 @@ impl Images {
         let (_, id) = self.core.fleet.inventory.get(&container)?.image()?;
         (!id.is_empty()).then_some(id)
     }
-}
-
-/// Returns the platform of an inspected image. `None` if the image may have several, as in containerd's image store.
-fn sole_platform(inspected: &[u8]) -> Option<Platform> {
-    let view = View::parse(inspected).ok()?;
-    let platform = Platform {
-        os: view.text_of("Os").into_owned(),
-        arch: view.text_of("Architecture").into_owned(),
-    };
-    let is_specified = !platform.os.is_empty() && !platform.arch.is_empty();
-    (is_specified && view.get("Descriptor").is_none()).then_some(platform)
 }

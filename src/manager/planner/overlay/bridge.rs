@@ -38,9 +38,9 @@ pub fn bridge(
         "Gateway": block.gateway(),
         "AuxiliaryAddresses": {"services": block.service_source()},
     }]});
-    put(&mut edit, "Driver", r#""bridge""#);
-    put(&mut edit, "IPAM", &addresses.to_string());
-    put(&mut edit, "Options", &options(root, mtu));
+    edit.put(root, "Driver", r#""bridge""#);
+    edit.put(root, "IPAM", &addresses.to_string());
+    edit.put(root, "Options", &options(root, mtu));
     Ok(edit.finish())
 }
 
@@ -54,14 +54,6 @@ fn options(root: View<'_>, mtu: u32) -> String {
         .collect();
     all.push(format!(r#""{MTU}":"{mtu}""#));
     format!("{{{}}}", all.join(","))
-}
-
-fn put(edit: &mut Edit<'_>, field: &str, json: &str) {
-    let root = edit.root();
-    match root.member_folded(field) {
-        Some(member) => edit.replace(member.value, json),
-        None => edit.add(root, field, json),
-    }
 }
 
 #[cfg(test)]
