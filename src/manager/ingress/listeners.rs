@@ -53,14 +53,7 @@ impl LocalIngress for Listeners {
     fn traffic(&self) -> BTreeMap<ServiceId, Traffic> {
         let counters = self.balancer.traffic().into_iter();
         counters
-            .filter_map(|(id, counted)| {
-                let traffic = Traffic {
-                    requests: counted.requests,
-                    open: counted.open,
-                    responses: counted.responses,
-                };
-                Some((id.parse().ok()?, traffic))
-            })
+            .filter_map(|(id, counted)| Some((id.parse().ok()?, counted)))
             .collect()
     }
 

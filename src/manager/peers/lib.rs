@@ -58,7 +58,7 @@ pub use crate::startup::Error as ReadyError;
 pub use contact::{address_in, is_address};
 pub use join::{Error as JoinError, JoinOptions, prepare};
 pub use links::Links;
-pub use members::{Error as MemberError, Known, Role};
+pub use members::{Error as MemberError, Known};
 pub use purpose::Purpose;
 pub use rotation::PendingKey;
 pub use token::{BadToken, Token};

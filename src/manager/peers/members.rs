@@ -21,17 +21,6 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval for polling reachability and for retrying during another membership change.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A manager's Raft role.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// The leader.
-    Leader,
-    /// A follower that counts towards the quorum.
-    Voter,
-    /// Replicates the log without voting.
-    Learner,
-}
-
 /// A manager's status, as seen from this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
@@ -40,7 +29,7 @@ pub struct Known {
     /// Its advertised `HOST:PORT`.
     pub address: Option<String>,
     /// Its Raft role.
-    pub role: Role,
+    pub role: ManagerRole,
     /// On the leader, true if it responds to heartbeats. On a follower, true if there is a connection to it.
     pub reachable: bool,
     /// Its replication lag in log entries. Known only on the leader.
@@ -54,7 +43,7 @@ pub struct Known {
 impl Known {
     /// Returns true if it is the leader.
     pub fn leads(&self) -> bool {
-        self.role == Role::Leader
+        self.role == ManagerRole::Leader
     }
 }
 
@@ -63,11 +52,7 @@ impl From<Known> for admin_api::Manager {
         Self {
             id: known.id.to_string(),
             address: known.address,
-            role: match known.role {
-                Role::Leader => ManagerRole::Leader,
-                Role::Voter => ManagerRole::Voter,
-                Role::Learner => ManagerRole::Learner,
-            },
+            role: known.role,
             reachable: known.reachable,
             behind: known.behind,
             older: known.is_older,
@@ -187,7 +172,7 @@ impl Managers {
     pub fn step_down(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_leads()?;
-            let may_lead = |it: &Known| it.role == Role::Voter && it.reachable;
+            let may_lead = |it: &Known| it.role == ManagerRole::Voter && it.reachable;
             if !self.list().iter().any(may_lead) {
                 return Err(Error::NoSuccessor);
             }
@@ -222,9 +207,9 @@ fn known(
         build: contact.as_ref().and_then(|it| it.build.clone()),
         address: contact.map(|contact| contact.address),
         role: match peer.role {
-            _ if status.leader == Some(id) => Role::Leader,
-            raft_store::Role::Voter => Role::Voter,
-            raft_store::Role::Learner => Role::Learner,
+            _ if status.leader == Some(id) => ManagerRole::Leader,
+            raft_store::Role::Voter => ManagerRole::Voter,
+            raft_store::Role::Learner => ManagerRole::Learner,
         },
         // The leader exchanges heartbeats with all members, but followers only with the leader.
         reachable: peer.heard || !status.is_leader() && is_connected(manager),
@@ -262,7 +247,7 @@ mod tests {
         let one = |byte: u8, address: &str| Known {
             id: ManagerId::from_bytes([0xa0 + byte; 16]),
             address: Some(address.to_owned()),
-            role: Role::Voter,
+            role: ManagerRole::Voter,
             reachable: true,
             behind: None,
             is_older: false,

@@ -8,6 +8,7 @@ mod upgrade;
 use std::path::Path;
 use std::time::Duration;
 
+use flotilla_model::admin_api::ManagerRole;
 use flotilla_model::{Caller, RequestId};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, Envelope, Settings};
@@ -145,7 +146,9 @@ async fn found(machine: &Machine) {
 
 fn votes(machine: &Machine) -> usize {
     let all = machine.managers.list();
-    all.iter().filter(|it| it.role != Role::Learner).count()
+    all.iter()
+        .filter(|it| it.role != ManagerRole::Learner)
+        .count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

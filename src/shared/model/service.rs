@@ -14,7 +14,7 @@ use api_compat::swarm::ingress_spec::{IngressSpec, Tls};
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_protocol::ingress::Responses;
+pub use flotilla_protocol::ingress::Traffic;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -213,18 +213,6 @@ pub struct ServicePort {
     /// The service receives only requests that match its routes, so routed services can share the port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_routed: bool,
-}
-
-/// A service's traffic at one manager, over all its TCP ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Traffic {
-    /// Requests since the manager's start. On a port that is not in HTTP mode, a connection is one request.
-    pub requests: u64,
-    /// Open connections, requests in progress and WebSockets.
-    pub open: u64,
-    /// The responses in HTTP mode.
-    #[serde(default)]
-    pub responses: Responses,
 }
 
 /// A rolling update.

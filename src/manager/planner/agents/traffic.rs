@@ -6,18 +6,17 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::{ContainerId, ServiceId, Traffic};
-use flotilla_protocol::ingress;
 
 /// The traffic at all nodes.
 #[derive(Debug, Default)]
 pub struct NodeTraffic {
-    latest: BTreeMap<ContainerId, BTreeMap<ServiceId, ingress::Traffic>>,
+    latest: BTreeMap<ContainerId, BTreeMap<ServiceId, Traffic>>,
     totals: BTreeMap<ServiceId, Traffic>,
 }
 
 impl NodeTraffic {
     /// Records an agent's counters. Its first report is the baseline.
-    pub fn record(&mut self, agent: ContainerId, counters: &BTreeMap<String, ingress::Traffic>) {
+    pub fn record(&mut self, agent: ContainerId, counters: &BTreeMap<String, Traffic>) {
         let counters = counters
             .iter()
             .filter_map(|(id, it)| Some((id.parse().ok()?, *it)));
@@ -75,7 +74,7 @@ mod tests {
         ] {
             let counters = [(
                 service.to_string(),
-                ingress::Traffic {
+                Traffic {
                     requests,
                     open: 1,
                     ..Default::default()

@@ -18,6 +18,7 @@ use api_compat::swarm::requests::NodeUpdate;
 use api_compat::swarm::responses::{self, Availability, GenericResource, Meta, NodeState, Role};
 use flotilla_engine::Host;
 use flotilla_model::NodeId;
+use flotilla_model::admin_api::ManagerRole;
 use flotilla_model::inventory::Liveness;
 use flotilla_peers::Known;
 use flotilla_planner::requests::nodes::update::NodeChange;
@@ -117,7 +118,7 @@ fn all_managers(proxy: &Proxy) -> Vec<Known> {
     let alone = || Known {
         id: proxy.manager.id(),
         address: None,
-        role: flotilla_peers::Role::Leader,
+        role: ManagerRole::Leader,
         reachable: true,
         behind: None,
         is_older: false,
@@ -295,7 +296,7 @@ impl Entry {
     fn manager_status(&self) -> Option<responses::ManagerStatus<'_>> {
         let manager = self.manager.as_ref()?;
         Some(responses::ManagerStatus {
-            leader: manager.role == flotilla_peers::Role::Leader,
+            leader: manager.role == ManagerRole::Leader,
             reachability: manager.reachable,
             address: manager.address.as_deref().unwrap_or_default(),
         })
