@@ -11,6 +11,7 @@
 //! | `resolve` | host name resolution |
 //! | `advice` | error messages for failed connections |
 //! | `body` | HTTP body types |
+//! | `delegate` | the I/O methods of a wrapper around a stream |
 //! | `peer_dialer` | the interface for dialling other managers |
 //! | [`certificates`] | the cluster CA and server TLS configuration |
 //!
@@ -20,6 +21,7 @@ pub mod certificates;
 
 mod advice;
 mod body;
+mod delegate;
 mod peer_dialer;
 mod plain;
 mod resolve;
