@@ -4,12 +4,13 @@
 //! misses the evicted events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api_compat::system::event::Origin;
 use bytes::Bytes;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{ContainerId, TeamName};
+use parking_lot::Mutex;
 use raft_store::watch;
 
 /// Events kept, in memory only.
@@ -94,17 +95,17 @@ impl EventLog {
 
     /// Sets the names of the overlay networks, whose `create` and `destroy` are cluster events instead of node events.
     pub fn set_overlays(&self, names: BTreeSet<String>) {
-        self.lock().overlays = names;
+        self.buffer.lock().overlays = names;
     }
 
     /// Returns true if this is the name of an overlay network.
     pub fn is_overlay(&self, name: &str) -> bool {
-        self.lock().overlays.contains(name)
+        self.buffer.lock().overlays.contains(name)
     }
 
     /// Records the owner of a container whose record has been removed. It may differ from the one in its label.
     pub fn set_last_owner(&self, container: ContainerId, team: Option<TeamName>) {
-        let mut buffer = self.lock();
+        let mut buffer = self.buffer.lock();
         if buffer.last_owners.insert(container, team).is_none() {
             buffer.removed.push_back(container);
         }
@@ -118,7 +119,7 @@ impl EventLog {
 
     /// Returns the team of an event's container, once the state has no record of it.
     pub fn last_owner(&self, container: ContainerId, event: &LoggedEvent) -> Option<TeamName> {
-        let buffer = self.lock();
+        let buffer = self.buffer.lock();
         buffer
             .last_owners
             .get(&container)
@@ -128,7 +129,7 @@ impl EventLog {
 
     fn add(&self, at_nanos: i64, host: Option<Arc<NodeInfo>>, line: Bytes, team: Option<TeamName>) {
         let next = {
-            let mut buffer = self.lock();
+            let mut buffer = self.buffer.lock();
             let number = buffer.first + buffer.events.len() as u64;
             buffer.events.push_back(Arc::new(LoggedEvent {
                 number,
@@ -149,13 +150,13 @@ impl EventLog {
     /// Returns the number of the next event, and a receiver that signals new events.
     pub fn follow(&self) -> (u64, watch::Receiver<u64>) {
         let receiver = self.newest.subscribe();
-        let buffer = self.lock();
+        let buffer = self.buffer.lock();
         (buffer.first + buffer.events.len() as u64, receiver)
     }
 
     /// Returns up to `limit` events from number `from` on.
     pub fn since(&self, from: u64, limit: usize) -> Vec<Arc<LoggedEvent>> {
-        let buffer = self.lock();
+        let buffer = self.buffer.lock();
         let skip = usize::try_from(from.saturating_sub(buffer.first)).unwrap_or(usize::MAX);
         buffer
             .events
@@ -169,7 +170,7 @@ impl EventLog {
     /// Returns all kept events before number `until`, sorted by time rather than arrival.
     pub fn history(&self, until: u64) -> Vec<Arc<LoggedEvent>> {
         let mut events: Vec<_> = {
-            let buffer = self.lock();
+            let buffer = self.buffer.lock();
             buffer
                 .events
                 .iter()
@@ -179,9 +180,5 @@ impl EventLog {
         };
         events.sort_by_key(|event| event.at_nanos);
         events
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

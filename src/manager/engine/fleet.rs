@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api_compat::protocol::version::ApiVersion;
@@ -17,6 +17,7 @@ use flotilla_runtime::spawn::Tasks;
 use flotilla_transport::{DialFactory, HostProbe, Resolving};
 use futures_util::future::{BoxFuture, join_all};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
@@ -66,7 +67,7 @@ pub struct Fleet {
     /// The nodes that are down. Nearly always empty, so list requests need not check each node.
     lost: Arc<ArcSwap<BTreeMap<NodeId, Arc<Host>>>>,
     /// The nodes whose initial sync is pending. Soon empty, so requests need not check each node.
-    unlisted: parking_lot::Mutex<Vec<Arc<Host>>>,
+    unlisted: Mutex<Vec<Arc<Host>>>,
     /// The number of nodes.
     size: watch::Sender<usize>,
     /// The endpoints that have not joined yet, with the reason.
@@ -110,7 +111,7 @@ impl Fleet {
         Arc::new(Self {
             hosts: ArcSwap::default(),
             lost: Arc::default(),
-            unlisted: parking_lot::Mutex::default(),
+            unlisted: Mutex::default(),
             size: watch::Sender::new(0),
             joining: Mutex::default(),
             inventory: Arc::new(SharedInventory::new(classifier)),
@@ -215,12 +216,12 @@ impl Fleet {
 
     /// Returns the endpoints that have not joined yet, with the reason.
     pub fn joining(&self) -> BTreeMap<Endpoint, String> {
-        self.lock_joining().clone()
+        self.joining.lock().clone()
     }
 
     /// Records why `endpoint` has not joined yet. `None` means that it has joined.
     pub fn set_join_error(&self, endpoint: &Endpoint, reason: Option<String>) {
-        let mut joining = self.lock_joining();
+        let mut joining = self.joining.lock();
         match reason {
             Some(reason) => joining.insert(endpoint.clone(), reason),
             None => joining.remove(endpoint),
@@ -470,9 +471,5 @@ impl Fleet {
     /// Returns the manager's shutdown signal.
     pub fn stopping(&self) -> flotilla_runtime::spawn::Stopping {
         self.tasks.stopping()
-    }
-
-    fn lock_joining(&self) -> MutexGuard<'_, BTreeMap<Endpoint, String>> {
-        self.joining.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

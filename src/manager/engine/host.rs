@@ -4,8 +4,8 @@
 //! once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use api_compat::protocol::version::ApiVersion;
@@ -21,6 +21,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use raft_store::watch;
 use tokio::sync::{mpsc, oneshot};
 
@@ -120,6 +121,7 @@ pub struct Host {
     pub(super) added_at: Instant,
     /// The node's last observed state, the same value as in the inventory.
     pub(super) observed: ArcSwap<Node>,
+    /// The lock is held while the image list is replaced.
     pub(super) unlisted: Mutex<Unlisted>,
     pub(super) synced: watch::Sender<bool>,
     /// The error message, if a different engine responds at the node's endpoint.
@@ -179,7 +181,7 @@ impl Host {
 
     /// Caches an image that the engine has but does not list, long enough for a request to use it.
     pub fn cache_unlisted_image(&self, id: String, created: i64) {
-        let mut unlisted = self.unlisted();
+        let mut unlisted = self.unlisted.lock();
         unlisted.insert(id, (created, clock::deadline(UNLISTED_IMAGE_TTL)));
         // The lists were parsed before, so this cannot fail. The empty name removes nothing.
         if let Ok(images) = self.images().without("") {
@@ -189,7 +191,7 @@ impl Host {
 
     /// Records the images that the engine lists.
     pub(super) fn set_images(&self, images: Images) {
-        self.set_images_with(images, &mut self.unlisted());
+        self.set_images_with(images, &mut self.unlisted.lock());
     }
 
     /// Records images that were inspected again.
@@ -197,7 +199,7 @@ impl Host {
         &self,
         inspects: &[ImageInspect],
     ) -> serde_json::Result<FoundImages> {
-        let mut unlisted = self.unlisted();
+        let mut unlisted = self.unlisted.lock();
         let (images, found) = self.images().with(inspects)?;
         self.set_images_with(images, &mut unlisted);
         Ok(found)
@@ -217,11 +219,6 @@ impl Host {
             Arc::new(images)
         };
         self.observe(|node| node.images = images);
-    }
-
-    /// Locks the unlisted images. The lock is held while the image list is replaced.
-    fn unlisted(&self) -> MutexGuard<'_, Unlisted> {
-        self.unlisted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the usage of all its containers is known.

@@ -7,11 +7,12 @@
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use raft_store::watch;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
@@ -62,7 +63,7 @@ impl Tasks {
     }
 
     fn spawn_boxed(&self, span: tracing::Span, task: BoxedTask) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         // Reap finished tasks, so that they do not accumulate until shutdown.
         while running.try_join_next().is_some() {}
         let task = task.instrument(span);
@@ -90,8 +91,7 @@ impl Tasks {
         timeout: Duration,
     ) -> usize {
         self.stop();
-        let mut running =
-            std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut running = std::mem::take(&mut *self.running.lock());
         let tasks = async { while running.join_next().await.is_some() {} };
         let all = async { tokio::join!(others, tasks) };
         if tokio::time::timeout(timeout, all).await.is_ok() {
@@ -210,7 +210,7 @@ impl Process {
     /// Aborts all tasks and returns once they have ended.
     pub async fn kill(&self) {
         let tasks = {
-            let mut members = self.lock();
+            let mut members = self.0.lock();
             members.killed = true;
             std::mem::take(&mut members.tasks)
         };
@@ -222,7 +222,7 @@ impl Process {
 
     /// Returns the panic messages of the tasks.
     pub fn panics(&self) -> Vec<String> {
-        self.lock().panics.clone()
+        self.0.lock().panics.clone()
     }
 
     fn current() -> Option<Self> {
@@ -230,7 +230,7 @@ impl Process {
     }
 
     fn track(&self, task: AbortHandle) {
-        let mut members = self.lock();
+        let mut members = self.0.lock();
         // A destructor that runs during the kill may still start a task.
         if members.killed {
             return task.abort();
@@ -254,13 +254,9 @@ impl Process {
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied());
             let text = text.unwrap_or("no message").to_owned();
-            members.lock().panics.push(text);
+            members.0.lock().panics.push(text);
             std::panic::resume_unwind(panic)
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Members> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,7 +2,7 @@
 //! there.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
@@ -12,6 +12,7 @@ use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NodeId;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::StatusCode;
+use parking_lot::Mutex;
 
 use crate::Proxy;
 use crate::docker::validation;
@@ -37,7 +38,7 @@ struct ExecCache {
 
 impl Execs {
     fn insert(&self, id: String, node: NodeId) {
-        let mut cache = self.lock();
+        let mut cache = self.0.lock();
         if cache
             .nodes
             .insert(id.clone(), (node, Interruption::default()))
@@ -53,16 +54,12 @@ impl Execs {
     }
 
     fn node(&self, id: &str) -> Option<NodeId> {
-        self.lock().nodes.get(id).map(|(node, _)| *node)
+        self.0.lock().nodes.get(id).map(|(node, _)| *node)
     }
 
     /// Returns the record of whether an instance's stream has broken.
     pub(crate) fn interruption(&self, id: &str) -> Option<Interruption> {
-        self.lock().nodes.get(id).map(|(_, it)| it.clone())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ExecCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().nodes.get(id).map(|(_, it)| it.clone())
     }
 }
 

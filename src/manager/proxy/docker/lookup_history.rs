@@ -5,7 +5,7 @@
 //! command share a connection unless they overlap.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api_compat::extensions::labels::project_in;
 use api_compat::protocol::filters::Filters;
@@ -15,6 +15,7 @@ use flotilla_planner::access::ownership::{may_join, owns_volume};
 use flotilla_planner::access::projects::check_project;
 use flotilla_planner::scheduler::Shared;
 use flotilla_planner::view::{View, called};
+use parking_lot::Mutex;
 
 use crate::forward::exchange::Exchange;
 use crate::{Proxy, access};
@@ -76,12 +77,7 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
             shared.take_if(|shared| !may_use(view, &team, shared));
         });
     }
-    let mut history = exchange
-        .peer
-        .lookups
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut history = exchange.peer.lookups.0.lock();
     if let Some(group) = group {
         history.set_project(&group);
     }

@@ -7,8 +7,8 @@
 //! **Invariant**: draining is bounded in bytes and time, and never delays the response.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use flotilla_transport::{Body, BoxError};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 
 /// The limit of Go's `net/http`.
 const MAX_BYTES: usize = 256 << 10;
@@ -77,7 +78,7 @@ impl BodyDrain {
     /// Reads the rest of the body in the background, if the handler has dropped it before its end.
     pub(crate) fn drain(&self) {
         let left = {
-            let mut left = self.lock();
+            let mut left = self.left.lock();
             left.has_responded = true;
             left.body.take()
         };
@@ -92,17 +93,13 @@ impl BodyDrain {
     }
 
     fn return_body(&self, body: Incoming) {
-        let mut left = self.lock();
+        let mut left = self.left.lock();
         if left.has_responded {
             // The body was still streaming to an engine that responded early. The rest is not drained.
             self.cut_off.note();
         } else {
             left.body = Some(body);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DrainState> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

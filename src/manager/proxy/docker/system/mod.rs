@@ -4,7 +4,7 @@ mod cluster_info;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_compat::json::edit::Edit;
@@ -23,6 +23,7 @@ use flotilla_runtime::clock;
 use flotilla_transport::full;
 use http::header::{CONTENT_LENGTH, USER_AGENT};
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
 
 use crate::Proxy;
 use crate::docker::{swarm, volumes};
@@ -54,11 +55,7 @@ struct Cached {
 pub(crate) fn identity(proxy: &Proxy) -> Identity {
     let hosts = proxy.fleet.hosts();
     let now = clock::instant();
-    let mut cached = proxy
-        .versions
-        .0
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut cached = proxy.versions.0.lock();
     if let Some((at, count, identity)) = &cached.identity
         && *count == hosts.len()
         && now.duration_since(*at) < ADVERTISED_FOR
