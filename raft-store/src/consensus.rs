@@ -100,6 +100,8 @@ pub(crate) enum StepOutcome {
 }
 
 /// The Raft state of one member.
+#[derive(derive_more::Debug)]
+#[debug("Consensus {{ members: {members:?}, term: {:?}, .. }}", self.term())]
 pub(crate) struct Consensus {
     me: MemberId,
     node: RawNode<MemoryLog>,
@@ -109,15 +111,6 @@ pub(crate) struct Consensus {
     member_ids: BTreeMap<u64, MemberId>,
     /// The `Ready` number and index of the snapshot being installed.
     installing: Option<(u64, u64)>,
-}
-
-impl fmt::Debug for Consensus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Consensus")
-            .field("members", &self.members)
-            .field("term", &self.term())
-            .finish_non_exhaustive()
-    }
 }
 
 impl Consensus {

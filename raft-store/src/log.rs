@@ -1,7 +1,5 @@
 //! The log's data types and their encoding.
 
-use std::fmt;
-
 use bytes::Bytes;
 
 use crate::machine::{Blob, BlobId};
@@ -9,7 +7,11 @@ use crate::membership::Members;
 
 /// The permanent ID of a member: random and never reused. The first eight bytes are its Raft node ID, so they must not
 /// all be zero.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug,
+)]
+#[display("{}", hex::encode(_0))]
+#[debug("{self}")]
 pub struct MemberId(pub [u8; 16]);
 
 impl MemberId {
@@ -21,36 +23,12 @@ impl MemberId {
 }
 
 /// The permanent ID of a cluster.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug,
+)]
+#[display("{}", hex::encode(_0))]
+#[debug("{self}")]
 pub struct ClusterId(pub [u8; 16]);
-
-fn hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-}
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        hex(&self.0, f)
-    }
-}
-
-impl fmt::Debug for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        hex(&self.0, f)
-    }
-}
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        hex(&self.0, f)
-    }
-}
-
-impl fmt::Debug for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        hex(&self.0, f)
-    }
-}
 
 /// The owner of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,21 +1,14 @@
 //! The state machine that applies the log's commands.
 
-use std::fmt;
-
 use bytes::Bytes;
 
 /// An error restoring a state machine from a snapshot.
 pub type RestoreError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The ID of a blob, such as its hash.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug)]
+#[debug("{}", hex::encode(_0))]
 pub struct BlobId(pub [u8; 32]);
-
-impl fmt::Debug for BlobId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
 
 /// Data that is replicated with a command and stored on disk rather than in the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 //!
 //! **Invariant**: a stepper does nothing that the thread would not do.
 
-use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -15,16 +14,12 @@ use crate::machine::Machine;
 use crate::store::Ended;
 
 /// Drives one store. Dropping it simulates a crash: unwritten data is lost, and callers receive no reason.
+#[derive(derive_more::Debug)]
+#[debug("Stepper {{ .. }}")]
 pub struct Stepper<M: Machine, D> {
     driver: Driver<M, D>,
     queue: Receiver<Work>,
     published: Arc<Published<M::View>>,
-}
-
-impl<M: Machine, D> fmt::Debug for Stepper<M, D> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stepper").finish_non_exhaustive()
-    }
 }
 
 impl<M: Machine, D: Disk> Stepper<M, D> {

@@ -1,6 +1,5 @@
 //! The handle to a store: propose, read, wait, stop.
 
-use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::num::NonZeroUsize;
@@ -77,24 +76,16 @@ pub struct Applied {
 }
 
 /// The reason why a store stopped.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Ended {
     /// Stopped on request.
+    #[display("it was shut down")]
     Shutdown,
     /// Removed from the cluster. The member can rejoin with an empty disk and a new ID.
+    #[display("this member was removed from the cluster")]
     Removed,
     /// Stopped by an error.
     Failed(String),
-}
-
-impl fmt::Display for Ended {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Shutdown => f.write_str("it was shut down"),
-            Self::Removed => f.write_str("this member was removed from the cluster"),
-            Self::Failed(reason) => f.write_str(reason),
-        }
-    }
 }
 
 /// An error proposing a command.
@@ -177,6 +168,8 @@ pub enum WaitError {
 }
 
 /// A cloneable handle to the log. Calling [`Store::shutdown`] or dropping the last handle stops the driver thread.
+#[derive(derive_more::Debug)]
+#[debug("Store {{ applied: {:?}, .. }}", self.applied())]
 pub struct Store<M: Machine> {
     shared: Arc<Shared<M::View>>,
 }
@@ -268,6 +261,8 @@ pub struct QueueSlot {
 }
 
 /// A queued command. Dropping this value does not cancel it.
+#[derive(derive_more::Debug)]
+#[debug("Pending {{ .. }}")]
 pub struct Pending<M: Machine> {
     store: Store<M>,
     outcome: oneshot::Receiver<Result<Applied, ProposeError>>,
@@ -281,25 +276,11 @@ impl<M: Machine> Pending<M> {
     }
 }
 
-impl<M: Machine> fmt::Debug for Pending<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pending").finish_non_exhaustive()
-    }
-}
-
 impl<M: Machine> Clone for Store<M> {
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
         }
-    }
-}
-
-impl<M: Machine> fmt::Debug for Store<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store")
-            .field("applied", &self.applied())
-            .finish_non_exhaustive()
     }
 }
 

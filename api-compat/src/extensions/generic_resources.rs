@@ -12,7 +12,6 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,12 +29,13 @@ const CDI: &str = "cdi";
 const ALL: &str = "all";
 
 /// The amount of a resource that a container requests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Amount {
     /// A fixed number.
     Count(u32),
     /// The node's entire capacity.
+    #[display("{ALL}")]
     All,
 }
 
@@ -53,15 +53,6 @@ impl Amount {
             return Some(Self::All);
         }
         values::parse(text).map(Self::Count)
-    }
-}
-
-impl fmt::Display for Amount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Count(count) => count.fmt(f),
-            Self::All => f.write_str(ALL),
-        }
     }
 }
 

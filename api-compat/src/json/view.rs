@@ -15,7 +15,8 @@ use serde_json::value::RawValue;
 pub struct Malformed(#[from] serde_json::Error);
 
 /// A value inside a JSON text.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Debug)]
+#[debug("{}", self.as_json())]
 pub struct View<'a> {
     text: &'a str,
     start: usize,
@@ -31,12 +32,6 @@ pub struct ObjectMember<'a> {
     pub value: View<'a>,
     /// The span of name, colon and value in the text.
     pub span: Range<usize>,
-}
-
-impl std::fmt::Debug for View<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.as_json())
-    }
 }
 
 impl<'a> View<'a> {

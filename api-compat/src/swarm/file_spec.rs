@@ -5,7 +5,6 @@
 //! **Invariant**: the data of a parsed spec is within swarm mode's size limits.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -56,7 +55,8 @@ impl Kind {
 }
 
 /// The spec of a secret or a config.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("FileSpec {{ name: {name:?}, .. }}")]
 pub struct FileSpec {
     /// The name.
     pub name: String,
@@ -66,15 +66,6 @@ pub struct FileSpec {
     pub data: Vec<u8>,
     /// True if the data is a template, which is expanded for each task.
     pub is_template: bool,
-}
-
-/// Omits the data, which must never be logged.
-impl fmt::Debug for FileSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FileSpec")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
-    }
 }
 
 impl FileSpec {

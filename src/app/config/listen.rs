@@ -2,7 +2,6 @@
 //!
 //! **Invariant**: remote clients need a certificate unless `--insecure` is set.
 
-use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -17,23 +16,17 @@ use super::{Error, Problem};
 pub(crate) const TLS_PORT: u16 = 2376;
 
 /// An address on which a manager listens for clients.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Listen {
     /// A unix socket at this path.
+    #[display("unix://{}", _0.display())]
     Unix(PathBuf),
     /// Unencrypted TCP: on a loopback address, or on any with `--insecure`.
+    #[display("tcp://{_0}")]
     Tcp(SocketAddr),
     /// TLS with client certificates.
+    #[display("tcp://{_0}")]
     Tls(SocketAddr),
-}
-
-impl fmt::Display for Listen {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unix(path) => write!(f, "unix://{}", path.display()),
-            Self::Tcp(address) | Self::Tls(address) => write!(f, "tcp://{address}"),
-        }
-    }
 }
 
 pub(super) fn listeners(

@@ -44,6 +44,8 @@ const STREAM_IDLE: Duration = Duration::from_secs(60);
 const CALL_IDLE: Duration = Duration::from_secs(10);
 
 /// The connections to one engine.
+#[derive(derive_more::Debug)]
+#[debug("Client {{ node: {node:?}, .. }}")]
 pub struct Client {
     node: NodeName,
     dial: Arc<dyn Dial>,
@@ -55,14 +57,6 @@ pub struct Client {
     /// Incremented to invalidate all pooled connections.
     pool_generation: AtomicU32,
     pub(crate) clock: crate::clocks::Reported,
-}
-
-impl std::fmt::Debug for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client")
-            .field("node", &self.node)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Client {

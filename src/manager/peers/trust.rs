@@ -5,7 +5,6 @@
 //!
 //! **Invariant**: keys are never logged. Each certificate is issued for one handshake and never stored.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +36,8 @@ const ED25519_KEY: [u8; 16] = [
 ];
 
 /// The shared keys, with this manager's own identity.
+#[derive(derive_more::Debug)]
+#[debug("Trust {{ cluster: {cluster:?}, member: {member:?}, .. }}")]
 pub struct Trust {
     cluster: ClusterId,
     member: ManagerId,
@@ -46,15 +47,6 @@ pub struct Trust {
     /// This manager's own key, which lives as long as the process.
     own_key: KeyPair,
     provider: Arc<CryptoProvider>,
-}
-
-impl fmt::Debug for Trust {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trust")
-            .field("cluster", &self.cluster)
-            .field("member", &self.member)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Trust {

@@ -115,7 +115,8 @@ impl Kind {
 }
 
 /// A shortage on a node: prints as `need 2GiB, 1.1GiB free of 8GiB`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("need {}, {} free of {}", kind.need(*need), kind.amount(*free), kind.amount(*of))]
 pub struct Shortfall {
     /// The resource that is short.
     pub kind: Kind,
@@ -125,24 +126,6 @@ pub struct Shortfall {
     pub free: u64,
     /// The node's total.
     pub of: u64,
-}
-
-impl fmt::Display for Shortfall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            kind,
-            need,
-            free,
-            of,
-        } = *self;
-        write!(
-            f,
-            "need {}, {} free of {}",
-            kind.need(need),
-            kind.amount(free),
-            kind.amount(of)
-        )
-    }
 }
 
 /// Bytes that print in readable units: `512MiB`, `1.1GiB`.

@@ -88,16 +88,9 @@ impl fmt::Display for Subnet {
 }
 
 /// The error returned when a string is not an IPv4 subnet.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not an IPv4 subnet such as 10.99.0.0/16")]
 pub struct BadSubnet(String);
-
-impl fmt::Display for BadSubnet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is not an IPv4 subnet such as 10.99.0.0/16", self.0)
-    }
-}
-
-impl std::error::Error for BadSubnet {}
 
 impl FromStr for Subnet {
     type Err = BadSubnet;
