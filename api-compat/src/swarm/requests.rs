@@ -165,13 +165,8 @@ pub struct NodeUpdate {
 }
 
 impl NodeUpdate {
-    /// Parses the body.
-    pub fn parse(body: &str) -> Result<Self, ApiError> {
-        Self::parse_for(body, "")
-    }
-
     /// Parses the body of an update of the node called `name`. The body may repeat that name.
-    pub fn parse_for(body: &str, name: &str) -> Result<Self, ApiError> {
+    pub fn parse(body: &str, name: &str) -> Result<Self, ApiError> {
         let spec = Fields::parse(body, "NodeSpec")?;
         let new_name = spec.text("Name")?;
         if !new_name.is_empty() && new_name != name {
@@ -261,7 +256,7 @@ mod tests {
 
     #[test]
     fn parses_node_update() {
-        let read = |body: &str| NodeUpdate::parse(body).map_err(|error| error.message);
+        let read = |body: &str| NodeUpdate::parse(body, "").map_err(|error| error.message);
         let node = read(r#"{"Labels":{"a":"b"},"Role":"worker","Availability":"drain"}"#);
         let node = node.expect("accepted");
         assert_eq!(node.availability, Availability::Drain);
@@ -271,9 +266,9 @@ mod tests {
             Err("invalid Availability: \"x\"".to_owned())
         );
         let named = r#"{"name":"x","role":"Manager","availability":"ACTIVE"}"#;
-        let node = NodeUpdate::parse_for(named, "x").expect("accepted");
+        let node = NodeUpdate::parse(named, "x").expect("accepted");
         assert_eq!(node.role, Role::Manager);
         assert_eq!(node.availability, Availability::Active);
-        assert!(NodeUpdate::parse_for(named, "y").is_err());
+        assert!(NodeUpdate::parse(named, "y").is_err());
     }
 }

@@ -111,7 +111,7 @@ pub struct UpdateStatus<'a> {
     pub message: &'a str,
 }
 
-/// The state of a service update.
+/// The state of a service update. Clients see these names, and managers store them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateState {
@@ -127,6 +127,38 @@ pub enum UpdateState {
     RollbackPaused,
     /// The rollback has finished.
     RollbackCompleted,
+}
+
+impl UpdateState {
+    /// Returns the name that clients see.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Updating => "updating",
+            Self::Paused => "paused",
+            Self::Completed => "completed",
+            Self::RollbackStarted => "rollback_started",
+            Self::RollbackPaused => "rollback_paused",
+            Self::RollbackCompleted => "rollback_completed",
+        }
+    }
+
+    /// Returns true while tasks are being replaced.
+    pub const fn is_in_progress(self) -> bool {
+        matches!(self, Self::Updating | Self::RollbackStarted)
+    }
+
+    /// Returns true if too many new tasks failed.
+    pub const fn is_paused(self) -> bool {
+        matches!(self, Self::Paused | Self::RollbackPaused)
+    }
+
+    /// Returns true for the states of a rollback.
+    pub const fn is_rollback(self) -> bool {
+        matches!(
+            self,
+            Self::RollbackStarted | Self::RollbackPaused | Self::RollbackCompleted
+        )
+    }
 }
 
 /// The task counts of a service.

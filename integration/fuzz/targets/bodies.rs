@@ -35,7 +35,10 @@ pub(crate) fn check(input: &[u8]) {
         b'n' => check_network(body),
         b's' => check_service(&text),
         b't' => check_template(&text),
-        b'u' => drop((requests::init(&text), requests::NodeUpdate::parse(&text))),
+        b'u' => drop((
+            requests::init(&text),
+            requests::NodeUpdate::parse(&text, ""),
+        )),
         b'v' => drop(VolumeCreate::parse(body)),
         _ => check_container(body),
     }

@@ -11,6 +11,7 @@ use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::ingress_spec::{IngressSpec, Tls};
+pub use api_compat::swarm::responses::UpdateState;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_state::TaskState;
@@ -236,56 +237,6 @@ pub struct Update {
     /// True once a task of the new version has passed its trial period.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proven: bool,
-}
-
-/// The state of an update. Clients see these names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum UpdateState {
-    /// Tasks are being replaced.
-    Updating,
-    /// Too many new tasks failed. The next change to the service resumes the update.
-    Paused,
-    /// All tasks are replaced.
-    Completed,
-    /// Tasks are being rolled back to the previous spec.
-    RollbackStarted,
-    /// Too many tasks failed during the rollback.
-    RollbackPaused,
-    /// All tasks are rolled back.
-    RollbackCompleted,
-}
-
-impl UpdateState {
-    /// Returns the name that clients see.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Updating => "updating",
-            Self::Paused => "paused",
-            Self::Completed => "completed",
-            Self::RollbackStarted => "rollback_started",
-            Self::RollbackPaused => "rollback_paused",
-            Self::RollbackCompleted => "rollback_completed",
-        }
-    }
-
-    /// Returns true while tasks are being replaced.
-    pub const fn is_in_progress(self) -> bool {
-        matches!(self, Self::Updating | Self::RollbackStarted)
-    }
-
-    /// Returns true if too many new tasks failed.
-    pub const fn is_paused(self) -> bool {
-        matches!(self, Self::Paused | Self::RollbackPaused)
-    }
-
-    /// Returns true for the states of a rollback.
-    pub const fn is_rollback(self) -> bool {
-        matches!(
-            self,
-            Self::RollbackStarted | Self::RollbackPaused | Self::RollbackCompleted
-        )
-    }
 }
 
 /// One run of one container of a service. A restart creates a new task in the same slot.

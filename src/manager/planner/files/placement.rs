@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::ApiVersion;
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
@@ -114,8 +113,7 @@ pub fn best_nodes(project: &Project, survey: &Survey) -> Option<Pin> {
 pub fn shared_path_pin(view: &View<'_>, project: &Project, binds: &[Bind]) -> Option<Pin> {
     binds.first()?;
     let shares = |container: &Container| {
-        let mut item = Vec::new();
-        container.render(&mut item, ApiVersion::MAX, "", "");
+        let item = container.list_item();
         let item = Json::parse(&item).ok()?;
         item.get("Labels")
             .filter(|all| all.text_of(labels::COMPOSE_SERVICE) != project.service)?;

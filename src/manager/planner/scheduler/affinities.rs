@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_compat::ApiVersion;
 use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::affinity::{Affinity, Subject};
 use api_compat::extensions::labels::COMPOSE_PROJECT;
@@ -207,8 +206,7 @@ fn labelled(
         return with_label(view, team, key, Some(value));
     }
     let is_match = |container: &Arc<Container>| {
-        let mut item = Vec::new();
-        container.render(&mut item, ApiVersion::MAX, "", "");
+        let item = container.list_item();
         let head = ItemFields::parse(&item);
         let value = head.as_ref().ok().and_then(|head| head.label(key));
         value.is_some_and(|value| affinity.names(value))

@@ -12,7 +12,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use api_compat::ApiVersion;
 use api_compat::containers::create::{Create, NetworkMode};
 use api_compat::extensions::labels::{COMPOSE_ONE_OFF, COMPOSE_PROJECT};
 use api_compat::json::view::View as Json;
@@ -57,8 +56,7 @@ impl Role {
     }
 
     fn observed(container: &Container) -> Option<Self> {
-        let mut item = Vec::new();
-        container.render(&mut item, ApiVersion::MAX, "", "");
+        let item = container.list_item();
         let item = Json::parse(&item).ok()?;
         let network = match &*item.at(&["HostConfig", "NetworkMode"])?.str()? {
             "host" => Network::Host,

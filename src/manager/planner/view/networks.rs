@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_compat::ApiVersion;
 use api_compat::containers::create::{Create, EngineNetwork};
 use api_compat::containers::list_item::ItemFields;
 use api_compat::json::view as json_view;
@@ -281,8 +280,7 @@ pub fn refers_to_missing_network(view: &View<'_>, container: &Container) -> bool
     let Some(node) = view.inventory.node(container.host.id) else {
         return false;
     };
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let own = node.info.networks.on_engine();
     let is_listed = |name: &str| {
         is_builtin(name)
@@ -310,8 +308,7 @@ pub fn is_network_in_use(view: &View<'_>, id: NetworkId) -> bool {
 
 /// Returns true if the container is listed in a network of this name, without an ID.
 fn lacks_id_of(container: &Container, network: &str) -> bool {
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let item = json_view::View::parse(&item).ok();
     let endpoint = item.and_then(|item| item.at(&["NetworkSettings", "Networks", network]));
     endpoint.is_some_and(|endpoint| endpoint.text_of("NetworkID").is_empty())

@@ -527,6 +527,13 @@ impl Container {
         }
     }
 
+    /// Returns its list item in the newest format, without a state or a status.
+    pub fn list_item(&self) -> Vec<u8> {
+        let mut item = Vec::new();
+        self.render(&mut item, ApiVersion::MAX, "", "");
+        item
+    }
+
     /// Appends its list item for a client of `version`, with this `state` and `status`.
     pub fn render(&self, out: &mut Vec<u8>, version: ApiVersion, state: &str, status: &str) {
         self.with_shown_id(out, |out| self.item.render(out, version, state, status));
@@ -566,8 +573,7 @@ impl Container {
 
     /// Returns the names of the images that it mounts, as its engine has them.
     pub fn mounted_images(&self) -> Vec<String> {
-        let mut item = Vec::new();
-        self.render(&mut item, ApiVersion::MAX, "", "");
+        let item = self.list_item();
         let head = ItemFields::parse(&item);
         let mounts = head.map(|head| head.mounts).unwrap_or_default();
         let images = mounts.iter().filter(|mount| is_image(mount));

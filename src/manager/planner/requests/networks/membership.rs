@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use api_compat::ApiVersion;
 use api_compat::networks::list::{self as network_list, Found};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Container, NodeInfo};
@@ -58,8 +57,7 @@ pub fn is_in(container: &Container, network: &ResolvedNetwork) -> bool {
         ResolvedNetwork::Cluster(network) => return container.networks.contains(&network.id),
         ResolvedNetwork::Engines(places) => places,
     };
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let item: serde_json::Value = serde_json::from_slice(&item).unwrap_or_default();
     let joined = &item["NetworkSettings"]["Networks"];
     places.iter().any(|place| joined.get(&place.name).is_some())

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::ApiVersion;
 use api_compat::containers::create::Body;
 use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::policies::Policies;
@@ -69,8 +68,7 @@ impl CreateSpec {
 /// Returns the specification of a container as observed, without labels that come from its image, since the scheduler
 /// ignored those. Returns `None` if the manager has not seen the container since it started.
 pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<CreateSpec> {
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let head = ItemFields::parse(&item)
         .ok()
         .filter(|head| !head.image_id.is_empty())?;

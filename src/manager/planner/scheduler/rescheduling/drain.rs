@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::ApiVersion;
 use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::labels;
 use flotilla_model::NodeId;
@@ -72,8 +71,7 @@ fn has_successor_first(view: &View<'_>, container: &Container) -> bool {
 
 /// Returns the minimum number of running replicas, from the container's label.
 fn min_available(container: &Container) -> u32 {
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let labels = ItemFields::parse(&item)
         .map(|head| head.labels)
         .unwrap_or_default();

@@ -2,7 +2,6 @@
 
 use api_compat::containers::last_known::LastKnown;
 use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
-use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineReply;
 use flotilla_model::inventory::Container;
 use http::header::CONTENT_TYPE;
@@ -13,8 +12,7 @@ use super::wait::LOST;
 
 /// Builds an inspect response from the inventory. `why` explains why the engine is unreachable.
 pub(super) fn last_known(container: &Container, why: &str) -> Result<EngineReply, ApiError> {
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let time = |nanos: i64| Timestamp::from_nanosecond(nanos.into()).ok();
     let (state, exit_code) = match container.state {
         // The same state and exit code as a wait for the container reports.

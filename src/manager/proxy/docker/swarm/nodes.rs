@@ -160,7 +160,7 @@ fn list(all: &[Entry], exchange: &Exchange) -> Outcome {
 async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome {
     let version = version_in(&exchange, "node")?;
     let body = exchange.read_json().await?;
-    let wanted = NodeUpdate::parse_for(&String::from_utf8_lossy(&body), &entry.name)?;
+    let wanted = NodeUpdate::parse(&String::from_utf8_lossy(&body), &entry.name)?;
     if wanted.role != entry.role() {
         return Err(ApiError::not_implemented(
             "a node's role cannot be changed: `flotilla serve --join` makes a machine a manager, and `flotilla node \

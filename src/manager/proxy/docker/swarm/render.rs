@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use api_compat::containers::list_item::ItemFields;
 use api_compat::json::view as json_view;
-use api_compat::protocol::version::ApiVersion;
 use api_compat::swarm::normalize;
 use api_compat::swarm::responses::{self, Attachment, Endpoint, Meta};
 use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec};
@@ -93,7 +92,7 @@ fn with_prefix(view: &View<'_>, network: NetworkId, address: &str) -> String {
 fn update_status(service: &Service) -> Option<responses::UpdateStatus<'_>> {
     if service.is_cancelled {
         return Some(responses::UpdateStatus {
-            state: responses::UpdateState::Paused,
+            state: UpdateState::Paused,
             started_at: None,
             completed_at: None,
             message: "the deploy of its stack has failed, so the job gets no further tasks",
@@ -103,22 +102,11 @@ fn update_status(service: &Service) -> Option<responses::UpdateStatus<'_>> {
         .update
         .as_ref()
         .map(|update| responses::UpdateStatus {
-            state: update_state(update.state),
+            state: update.state,
             started_at: Some(update.started_at),
             completed_at: update.completed_at,
             message: &update.message,
         })
-}
-
-fn update_state(state: UpdateState) -> responses::UpdateState {
-    match state {
-        UpdateState::Updating => responses::UpdateState::Updating,
-        UpdateState::Paused => responses::UpdateState::Paused,
-        UpdateState::Completed => responses::UpdateState::Completed,
-        UpdateState::RollbackStarted => responses::UpdateState::RollbackStarted,
-        UpdateState::RollbackPaused => responses::UpdateState::RollbackPaused,
-        UpdateState::RollbackCompleted => responses::UpdateState::RollbackCompleted,
-    }
 }
 
 fn status(
@@ -228,8 +216,7 @@ fn host_ports(spec: &str, container: &Container) -> Vec<PortConfig> {
     if requested.peek().is_none() {
         return Vec::new();
     }
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = container.list_item();
     let open = ItemFields::parse(&item).map_or_else(|_| Vec::new(), |head| head.ports);
     let ports = requested.filter_map(|requested| {
         let mut open = open.iter().filter(|port| port.public != 0);
