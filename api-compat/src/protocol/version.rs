@@ -5,8 +5,6 @@
 //!
 //! **Invariant**: a version is checked only on a path that has a route. For other paths the engine returns 404 first.
 
-use std::fmt;
-
 use derive_more::Display;
 
 use crate::protocol::error::ApiError;
@@ -82,15 +80,20 @@ fn parts(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// The error for a version outside the supported range.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("client version {requested} is {bound}")]
 pub struct Unsupported {
     requested: String,
     bound: Bound,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 enum Bound {
+    #[display(
+        "too old. Minimum supported API version is {_0}, please upgrade your client to a newer version"
+    )]
     TooOld(ApiVersion),
+    #[display("too new. Maximum supported API version is {_0}")]
     TooNew(ApiVersion),
 }
 
@@ -106,27 +109,6 @@ impl Unsupported {
         matches!(self.bound, Bound::TooOld(_))
     }
 }
-
-impl fmt::Display for Unsupported {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let requested = &self.requested;
-        match self.bound {
-            Bound::TooOld(min) => write!(
-                f,
-                "client version {requested} is too old. Minimum supported API version is {min}, \
-                 please upgrade your client to a newer version"
-            ),
-            Bound::TooNew(max) => {
-                write!(
-                    f,
-                    "client version {requested} is too new. Maximum supported API version is {max}"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for Unsupported {}
 
 /// Splits `/v1.41/info` into `1.41` and `/info`. Returns a path without a version unchanged.
 ///

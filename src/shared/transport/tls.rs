@@ -6,11 +6,11 @@
 //!
 //! **Invariant**: an engine's certificate must be signed by the CA in `ca.pem` and match the dialled name.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::{fmt, io};
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -31,18 +31,14 @@ pub fn check_files(dir: &Path) -> Result<(), BadFile> {
 }
 
 /// Connects over TLS.
+#[derive(derive_more::Debug)]
+#[debug("TlsDial({}:{})", tcp.host, tcp.port)]
 pub(super) struct TlsDial<S> {
     tcp: TcpDial,
     dir: PathBuf,
     files: Reloading<ClientConfig>,
     /// Finds shared files.
     shared: S,
-}
-
-impl<S> fmt::Debug for TlsDial<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TlsDial({}:{})", self.tcp.host, self.tcp.port)
-    }
 }
 
 impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {

@@ -1,6 +1,5 @@
 //! Finds the program that a host gets: a Debian package, a release archive, or a copy of the running program.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
@@ -32,11 +31,14 @@ pub(super) struct PackageFiles {
 }
 
 /// A program for a host.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Package {
+    #[display("{}", _0.display())]
     Debian(PathBuf),
+    #[display("{}", _0.display())]
     Archive(PathBuf),
     /// The running program, with this unit.
+    #[display("a copy of this program")]
     Own(&'static str),
 }
 
@@ -139,15 +141,6 @@ impl Package {
             .iter()
             .find(|names| names.iter().any(|it| name.contains(it)));
         named.is_none_or(|names| names.contains(&machine))
-    }
-}
-
-impl fmt::Display for Package {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Debian(path) | Self::Archive(path) => path.display().fmt(f),
-            Self::Own(_) => f.write_str("a copy of this program"),
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Creates and removes the [helper containers](crate::helper_container) for files from clients.
 
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use flotilla_engine::{Host, Removal};
@@ -21,7 +20,9 @@ use crate::{Error, Mark};
 pub(super) const LABEL_PREFIX: &str = "clientfiles";
 
 /// A helper container that serves one or more directories. If it is not closed, it is removed in the background.
+#[derive(derive_more::Deref)]
 pub(super) struct SharedContainer {
+    #[deref]
     container: HelperContainer,
     /// `None` once it is removed.
     image: Option<String>,
@@ -88,14 +89,6 @@ impl SharedContainer {
         if let Some(image) = self.image.take() {
             remove(&self.host, &self.id.to_string(), &image).await;
         }
-    }
-}
-
-impl Deref for SharedContainer {
-    type Target = HelperContainer;
-
-    fn deref(&self) -> &HelperContainer {
-        &self.container
     }
 }
 

@@ -54,17 +54,13 @@ enum PlacementOutcome {
 }
 
 /// Why a task has no node yet.
+#[derive(derive_more::From)]
 enum NotPlaced {
     /// It can never run.
     Rejected(String),
     /// No node fits now, or the attempt failed.
+    #[from]
     Later(Error),
-}
-
-impl From<Error> for NotPlaced {
-    fn from(error: Error) -> Self {
-        Self::Later(error)
-    }
 }
 
 impl Term {

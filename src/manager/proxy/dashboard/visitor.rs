@@ -1,16 +1,15 @@
 //! A dashboard user.
 
-use std::ops::Deref;
-
 use api_compat::protocol::error::ApiError;
 use flotilla_dashboard::Role;
 
 use crate::server::internal_client::InternalClient;
 
 /// A visitor of the dashboard.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Deref)]
 pub(super) struct Visitor {
     /// Sends requests on their behalf.
+    #[deref]
     pub(super) client: InternalClient,
     pub(super) role: Role,
 }
@@ -31,13 +30,5 @@ impl Visitor {
         let error = ApiError::forbidden(refusal());
         crate::audit::record_refusal(&self.proxy, &self.peer.caller, "dashboard.open", &error);
         Err(error)
-    }
-}
-
-impl Deref for Visitor {
-    type Target = InternalClient;
-
-    fn deref(&self) -> &InternalClient {
-        &self.client
     }
 }

@@ -3,7 +3,6 @@
 //! **Invariant**: an invalid certificate never replaces a valid one.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
@@ -51,27 +50,18 @@ impl Certificates {
 }
 
 /// Why a PEM text cannot serve HTTPS.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BadCertificate {
     /// It has no readable certificate.
+    #[error("it has no certificate in PEM format")]
     NoCertificate,
     /// It has no readable private key.
+    #[error("it has no private key in PEM format")]
     NoPrivateKey,
     /// The TLS library does not accept them, for example because they do not belong together.
+    #[error("{0}")]
     Rejected(rustls::Error),
 }
-
-impl fmt::Display for BadCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoCertificate => f.write_str("it has no certificate in PEM format"),
-            Self::NoPrivateKey => f.write_str("it has no private key in PEM format"),
-            Self::Rejected(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for BadCertificate {}
 
 /// Fails if the PEM text cannot serve HTTPS.
 pub fn check_certificate(pem: &[u8]) -> Result<(), BadCertificate> {

@@ -84,16 +84,12 @@ pub(super) fn read(path: &Path) -> Result<String, BadFile> {
 type Stamp = [Option<(SystemTime, u64, u64)>; 3];
 
 /// A value loaded from files, and reloaded when they change.
+#[derive(derive_more::Debug)]
+#[debug("FromFiles({files:?})")]
 pub struct Reloading<T> {
     files: TlsFiles,
     load: fn(&TlsFiles) -> Result<T, BadFile>,
     last: Mutex<Option<(Stamp, Arc<T>)>>,
-}
-
-impl<T> fmt::Debug for Reloading<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("FromFiles").field(&self.files).finish()
-    }
 }
 
 impl<T> Reloading<T> {

@@ -211,7 +211,8 @@ impl fmt::Display for Refusal {
 }
 
 /// Groups nodes that do not fit. Nodes with the same reason share a sentence.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{}", self.sentences().join("; "))]
 pub struct Grouped<'a>(pub &'a [Incompatible]);
 
 impl Grouped<'_> {
@@ -244,12 +245,6 @@ impl Grouped<'_> {
             }
         }
         groups
-    }
-}
-
-impl fmt::Display for Grouped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentences().join("; "))
     }
 }
 

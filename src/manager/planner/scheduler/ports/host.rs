@@ -15,19 +15,14 @@ use crate::scheduler::Unplaceable;
 use crate::view::View;
 
 /// Randomness and host state, supplied by the caller to keep the planner pure.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Debug)]
+#[debug("Random({number:?})")]
 pub struct Random<'a> {
     /// A random number for this decision.
     pub number: u64,
     /// Returns true if another process on the manager's machine uses the port. Clients of the manager would reach
     /// that process.
     pub is_port_avoided: &'a dyn Fn(Protocol, u16) -> bool,
-}
-
-impl std::fmt::Debug for Random<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Random").field(&self.number).finish()
-    }
 }
 
 impl Random<'_> {
