@@ -11,7 +11,7 @@ use crate::membership::Members;
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug,
 )]
 #[display("{}", hex::encode(_0))]
-#[debug("{self}")]
+#[debug("{}", hex::encode(_0))]
 pub struct MemberId(pub [u8; 16]);
 
 impl MemberId {
@@ -27,7 +27,7 @@ impl MemberId {
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, derive_more::Debug,
 )]
 #[display("{}", hex::encode(_0))]
-#[debug("{self}")]
+#[debug("{}", hex::encode(_0))]
 pub struct ClusterId(pub [u8; 16]);
 
 /// The owner of a log.
