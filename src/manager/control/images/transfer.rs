@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use api_compat::images::progress;
 use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
 use api_compat::protocol::query::Query;
@@ -491,7 +492,7 @@ pub(crate) async fn finished(
             lost = host.lost() => return Err(Reason::of(&lost)),
         };
         let Some(frame) = frame else {
-            return failure(&buffer).map_or(Ok(()), |why| Err(Reason::permanent(why)));
+            return progress::error(&buffer).map_or(Ok(()), |why| Err(Reason::permanent(why)));
         };
         let frame = frame.map_err(|error| {
             Reason::transient(format!("the engine's response was interrupted: {error}"))
@@ -501,7 +502,7 @@ pub(crate) async fn finished(
         };
         buffer.extend_from_slice(&part);
         while let Some(end) = memchr::memchr(b'\n', &buffer) {
-            if let Some(why) = failure(&buffer.split_to(end + 1)) {
+            if let Some(why) = progress::error(&buffer.split_to(end + 1)) {
                 return Err(Reason::permanent(why));
             }
         }
@@ -511,13 +512,6 @@ pub(crate) async fn finished(
             ));
         }
     }
-}
-
-/// Returns the error in a progress message, if it has one.
-fn failure(line: &[u8]) -> Option<String> {
-    let view = View::parse(line.trim_ascii()).ok()?;
-    let error = view.get("error")?;
-    error.str().map(std::borrow::Cow::into_owned)
 }
 
 /// Returns the message of an engine that refused.
@@ -530,22 +524,4 @@ pub(crate) async fn refusal(reply: http::Response<Incoming>) -> String {
         body: body.map(|whole| whole.to_bytes()).unwrap_or_default(),
     };
     reply.message()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_error_from_progress_line() {
-        let check = |line: &str, expected: Option<&str>| {
-            assert_eq!(failure(line.as_bytes()).as_deref(), expected, "{line}");
-        };
-        check(r#"{"stream":"Loaded image: it:1\n"}"#, None);
-        check(
-            "{\"errorDetail\":{\"message\":\"no space left on device\"},\"error\":\"no space left on device\"}\r\n",
-            Some("no space left on device"),
-        );
-        check("", None);
-    }
 }
