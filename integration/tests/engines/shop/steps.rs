@@ -114,7 +114,9 @@ pub(super) fn power_returns(tour: &mut Tour<'_>) -> Result<Expected> {
         "--filter=event=start",
         "--filter=label=com.docker.compose.project=shop",
     ])?;
-    ensure!(starts.is_empty(), "the old containers have run: {starts}");
+    // Redis mounts no protected volume, so its engine restarts it.
+    let is_safe = starts.lines().all(|it| it.contains("name=shop-redis-1"));
+    ensure!(is_safe, "the old containers have run: {starts}");
     tour.customers.visit_running_hosts();
     Ok(Expected {
         alerts: alerts_of_lost_host("RESOLVED", host.name(), &managers::address(host)),
