@@ -7,16 +7,15 @@ use flotilla_model::{Caller, RequestId};
 use flotilla_planner::deploys::{observed, requests};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::{either, poll_until};
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Command, DeployStep};
 
 use super::Deploys;
 use crate::Error;
 use crate::agents::stops::keep_stopped;
 use crate::engine_calls::STOP_TIMEOUT;
-use crate::leader::barriers::keys_of;
 
-/// The interval at which a list checks its project, whose transition also ends with time.
+/// The interval at which a request checks on the containers of its deploy, which are on several nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a list waits. That is enough for the rollback of a client that was killed between a create and its rename.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,11 +61,7 @@ impl Deploys {
                 Command::StepDeploy { request, step },
             )
             .await?;
-        let cluster = self.core.cluster();
-        let Some((_, member)) = cluster.in_deploy(request) else {
-            return self.core.term().ensure_current();
-        };
-        self.wait(&member.service, STOP_TIMEOUT, |view| {
+        self.wait(STOP_TIMEOUT, |view| {
             let Some((placement, member)) = view.cluster.in_deploy(request) else {
                 return true;
             };
@@ -80,7 +75,7 @@ impl Deploys {
 
     /// Waits until no predecessor runs that has to stop first.
     pub async fn until_startable(&self, service: &ComposeService) -> Result<(), Error> {
-        self.wait(service, STOP_TIMEOUT, |view| {
+        self.wait(STOP_TIMEOUT, |view| {
             !requests::has_stopping_predecessor(view, service)
         })
         .await?;
@@ -118,7 +113,7 @@ impl Deploys {
         let may_continue = |view: &View<'_>| {
             !is_open(view) || requests::has_unstarted_successor(view, service, request)
         };
-        self.wait(service, OUTCOME_TIMEOUT, may_continue).await?;
+        self.wait(OUTCOME_TIMEOUT, may_continue).await?;
         if !self.core.view(is_open) {
             self.until_cleaned_up(service).await;
         }
@@ -128,27 +123,21 @@ impl Deploys {
     /// Waits until the outcome of a service's deploy is carried out. It is final, so the client gets it after a timeout too.
     pub async fn until_cleaned_up(&self, service: &ComposeService) {
         let _ = self
-            .wait(service, CLEANUP_TIMEOUT, |view| {
+            .wait(CLEANUP_TIMEOUT, |view| {
                 !requests::is_cleaning_up(view, service)
             })
             .await;
     }
 
-    /// Waits for a condition on the containers of a service's deploy. Fails when the term ends, so that the request is repeated
-    /// at the next leader.
+    /// Waits for a condition. Fails when the term ends, so that the request is repeated at the next leader.
     async fn wait(
         &self,
-        service: &ComposeService,
         timeout: Duration,
         condition: impl Fn(&View<'_>) -> bool,
     ) -> Result<(), Error> {
         let term = self.core.term();
-        let members = |view: &View<'_>| {
-            let members = view.cluster.deploy_of(service);
-            members.flat_map(|(it, _)| keys_of(it)).collect()
-        };
-        let ended = either(self.core.until_view(members, condition), term.until_over());
-        let waited = tokio::time::timeout(timeout, Box::pin(ended)).await;
+        let is_over = || term.ensure_current().is_err() || self.core.view(&condition);
+        let waited = tokio::time::timeout(timeout, poll_until(POLL_INTERVAL, is_over)).await;
         term.ensure_current()?;
         waited.map_err(|_| {
             Error::Conflict("the deploy is still waiting for an engine: try again".to_owned())

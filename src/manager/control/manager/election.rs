@@ -6,12 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use raft_store::Status;
 
 use super::Manager;
+use crate::leader::term::Term;
 
 /// The delay after a term could not begin.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The polling interval for the first term.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Manager {
     /// Leads whenever this manager is elected, until it stops.
@@ -26,6 +30,11 @@ impl Manager {
         if term.log.is_over() {
             term.end();
         }
+    }
+
+    /// Waits until a term has begun after this one. Nothing can be committed in between.
+    pub(super) async fn until_next_term(&self, before: &Arc<Term>) {
+        poll_until(POLL_INTERVAL, || !Arc::ptr_eq(before, &self.core.term())).await;
     }
 
     async fn lead_when_elected(self: &Arc<Self>) {

@@ -212,8 +212,8 @@ impl Manager {
                 tokio::time::timeout(FIRST_SYNC_TIMEOUT, futures_util::future::join_all(listed))
                     .await;
             if self.core.is_alone() {
-                // The first real term replaces this one. Nothing can be committed in between.
-                let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, before.until_over()).await;
+                let _ =
+                    tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_next_term(&before)).await;
             }
         })
     }

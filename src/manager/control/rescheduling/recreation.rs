@@ -22,6 +22,7 @@ use flotilla_planner::requests::containers::create::uses_exposed_ports;
 use flotilla_planner::scheduler::{Choice, CreateInput, retained_port_numbers};
 use flotilla_planner::view::{Joins, OriginalImage, images, moves, networks, overlay};
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Command, RestartStep};
 
 use super::Rescheduler;
@@ -31,7 +32,6 @@ use crate::containers::create_spec::{CreateSpec, SEVERAL_NETWORKS};
 use crate::containers::engine_create::created;
 use crate::engine_calls::stop;
 use crate::job_error::{JobError, log_if_failed};
-use crate::leader::barriers::keys_of;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
@@ -39,6 +39,8 @@ use crate::leader::term::Term;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long requests and dependent containers wait for a container that is being recreated.
 const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The polling interval for such a container. With a signal, a waiting request would always overtake the container's start.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Rescheduler {
     /// Recreates a container on its reserved node.
@@ -422,17 +424,11 @@ impl Rescheduler {
 
     /// Waits until a container that is being recreated exists.
     pub async fn until_recreated(&self, reference: &str) {
-        let exists = self.core.until_view(
-            |view| {
-                view.find_rescheduled(reference)
-                    .map_or_else(Vec::new, |it| keys_of(&it))
-            },
-            |view| {
-                let is_seen = |id| view.inventory.get(&id).is_some();
-                let placement = view.find_rescheduled(reference);
-                placement.is_none_or(|placement| placement.container.is_some_and(is_seen))
-            },
-        );
+        let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
+        let exists = poll_until(POLL_INTERVAL, || {
+            let placement = self.find_rescheduled(reference);
+            placement.is_none_or(|placement| placement.container.is_some_and(is_seen))
+        });
         let _ = tokio::time::timeout(RECREATE_TIMEOUT, exists).await;
     }
 
