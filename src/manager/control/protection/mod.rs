@@ -22,9 +22,9 @@ mod rounds;
 mod standbys;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Instant;
-use std::io;
 
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
