@@ -107,9 +107,12 @@ pub fn duration(text: &str) -> Option<Duration> {
     duration_with(text, &[])
 }
 
-/// Like [`duration`], with months and years. A capital `M` is a month.
+/// Like [`duration`], with months and years. A capital `M` is a month, unless the text has another capital, a comma or a sign.
 pub fn long_duration(text: &str) -> Option<Duration> {
-    duration_with(text, &CALENDAR_UNITS)
+    match text.contains(|c: char| matches!(c, ',' | '+') || (c.is_uppercase() && c != 'M')) {
+        true => duration_with(&text.to_lowercase(), &CALENDAR_UNITS),
+        false => duration_with(text, &CALENDAR_UNITS),
+    }
 }
 
 fn duration_with(text: &str, more_units: &[Unit]) -> Option<Duration> {

@@ -158,6 +158,9 @@ mod tests {
         for (text, seconds) in [("1M", 2_630_016), ("1m", 60), ("1 Min", 60), ("1MIN", 60)] {
             assert_eq!(read_duration(text), Ok(Duration::from_secs(seconds)));
         }
+        for text in ["1H30M", "89M60S", "+90M", "1h, 30M"] {
+            assert_eq!(read_duration(text), Ok(Duration::from_secs(5400)), "{text}");
+        }
     }
 
     #[test]
