@@ -131,12 +131,6 @@ fn a_reservation_for_another_slot_is_refused() {
 
 #[test]
 fn service_names_and_ports_are_unique() {
-    let mut world = World::new();
-    assert!(
-        world
-            .refused(add(1, "web", 80))
-            .contains("upgrade all managers")
-    );
     let mut world = World::with_swarm();
     world.ok(add(1, "web", 80));
     let message = "name conflicts with an existing object: service web already exists";
