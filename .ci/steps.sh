@@ -55,6 +55,8 @@ list_programs() {
 # Builds the product, the lab's programs and all tests.
 build() {
     cargo test --workspace --no-run --message-format=json-render-diagnostics | list_programs | sort >"$work/programs" || return
+    # `cargo test` builds a package's program only if it has integration tests, and the product's package has none.
+    cargo build || return
     local target
     target=$(cargo metadata --no-deps --format-version=1 | sed -E 's/.*"target_directory":"([^"]*)".*/\1/')
     export built=$target/debug
