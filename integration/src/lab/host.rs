@@ -275,6 +275,7 @@ impl Host {
         let mut command = Command::new("nsenter");
         command.arg(format!("--target={}", first.pid));
         command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--", program]);
+        process::hide_settings(&mut command);
         Ok(command)
     }
 
