@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 13;
+pub const FEATURE_LEVEL: u32 = 14;
 
 /// The feature level to which every log is raised before a manager works with it: that of version 0.4.0. Lower levels
 /// matter only for replaying old entries.
