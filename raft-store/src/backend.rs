@@ -16,6 +16,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use redb::BackendError;
+
 /// A real or simulated file with positional reads and writes.
 pub trait RandomAccessFile: fmt::Debug + Send + Sync + 'static {
     /// Returns the length in bytes.
@@ -219,45 +221,45 @@ fn checksum_of(header: &[u8]) -> [u8; 8] {
 }
 
 impl<F: RandomAccessFile> redb::StorageBackend for Backend<F> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         match &*self.buffered.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(buffered) => self.buffered_len(buffered),
-            None => self.file.len(),
+            Some(buffered) => Ok(self.buffered_len(buffered)?),
+            None => Ok(self.file.len()?),
         }
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if let Some(buffered) = &*self.buffered.lock().unwrap_or_else(PoisonError::into_inner) {
-            return self.read_buffered(buffered, offset, out);
+            return Ok(self.read_buffered(buffered, offset, out)?);
         }
-        self.file.read(offset, out)
+        Ok(self.file.read(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Change::SetLen(len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.change(Change::SetLen(len))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.change(Change::Sync)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.change(Change::Sync)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset >= SECTOR as u64 {
             // The usual case needs no copy.
             return if self.is_buffering() {
-                self.change(Change::Write(offset, data.to_vec()))
+                Ok(self.change(Change::Write(offset, data.to_vec()))?)
             } else {
-                self.file.write(offset, data)
+                Ok(self.file.write(offset, data)?)
             };
         }
         if offset != 0 || data.len() > CHECKSUM_OFFSET {
-            return Err(io::Error::other("unsupported write to the database header"));
+            return Err(io::Error::other("unsupported write to the database header").into());
         }
         let mut sector = vec![0; SECTOR];
         sector[..data.len()].copy_from_slice(data);
         let checksum = checksum_of(&sector[..CHECKSUM_OFFSET]);
         sector[CHECKSUM_OFFSET..].copy_from_slice(&checksum);
-        self.change(Change::Write(0, sector))
+        Ok(self.change(Change::Write(0, sector))?)
     }
 }
 

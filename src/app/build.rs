@@ -123,10 +123,10 @@ fn is_installed(target: &str) -> bool {
 
 /// Returns the programs, or `None` if cargo fails. `linker` is a variable for cargo and its value.
 fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
-    // `target/[TARGET/]PROFILE/build/PACKAGE/out`: all profiles and targets share one copy.
+    // `target/[TARGET/]PROFILE/build/PACKAGE/HASH/out`: all profiles and targets share one copy.
     let target_dir = Path::new(&variable("OUT_DIR"))
         .ancestors()
-        .skip(4)
+        .skip(5)
         .find(|it| !it.ends_with(variable("TARGET")))
         .expect("a target directory")
         .join("switch");

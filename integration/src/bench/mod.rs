@@ -27,7 +27,6 @@ pub use manager::{Managed, Usage};
 pub use manual::{AT_ONCE, at_once, make, manual};
 
 /// Runs a bench under `cargo bench`, and does nothing when tests are run.
-#[must_use]
 pub fn main(bench: impl FnOnce(&mut Table) -> Result<()>) -> ExitCode {
     if !std::env::args().any(|argument| argument == "--bench") {
         eprintln!("run by `cargo bench -p integration`, not as a test");
@@ -43,13 +42,11 @@ pub fn main(bench: impl FnOnce(&mut Table) -> Result<()>) -> ExitCode {
 }
 
 /// Runs a benchmark on real engines, or skips it if this machine cannot run a lab.
-#[must_use]
 pub fn in_lab(hosts: usize, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) -> ExitCode {
     in_lab_of(&Spec::hosts(hosts), bench)
 }
 
 /// Like [`in_lab`], with these hosts.
-#[must_use]
 pub fn in_lab_of(spec: &Spec, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) -> ExitCode {
     main(|table| {
         if let Some(reason) = lab::unavailable() {
@@ -83,7 +80,6 @@ pub fn summarise(what: &str, value: f64, goal: &str) -> Result<()> {
 pub type Part = fn(&mut Table, &Lab, &mut Cluster) -> Result<()>;
 
 /// Runs the parts that the arguments name, or all. Each gets a new cluster of three real engines, after `prepare`.
-#[must_use]
 pub fn in_parts(parts: &[(&str, Part)], prepare: fn(&Lab, &Cluster) -> Result<()>) -> ExitCode {
     let arguments = std::env::args().skip(1);
     let selected: Vec<_> = arguments.filter(|it| !it.starts_with('-')).collect();

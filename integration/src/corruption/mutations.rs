@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: a mutation depends only on the RNG state and the body.
 
-use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{Rng, RngExt as _};
 use serde_json::{Map, Value, json};
 
 /// On average, one in this many responses is corrupted.

@@ -105,7 +105,6 @@ pub fn number(variable: &str, default: u64) -> Result<u64> {
 }
 
 /// Runs the suites. `LAB_SLOTS` or `--test-threads` sets how many cases run at once.
-#[must_use]
 pub fn main(suites: Vec<Suite>) -> ExitCode {
     run(suites).unwrap_or_else(|error| {
         eprintln!("error: {error:#}");

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition};
 
 use crate::backend::{Backend, RandomAccessFile};
 use crate::disk::{Disk, TRANSFER_CHUNK_BYTES};
@@ -850,7 +850,7 @@ impl<F: RandomAccessFile> Disk for DurableDisk<F> {
                 .map_or(Bound::Unbounded, |id| Bound::Excluded(&id.0));
             let mut rows = Vec::new();
             let mut size = 0;
-            for row in table.range::<&[u8; 32]>((start, Bound::Unbounded))? {
+            for row in table.range((start, Bound::Unbounded))? {
                 let (id, bytes) = row?;
                 size += bytes.value().len();
                 rows.push((BlobId(*id.value()), bytes.value().to_vec()));

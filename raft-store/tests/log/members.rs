@@ -530,8 +530,7 @@ fn trial(seed: u64) {
             4 => world.partitions.extend([(one, other), (other, one)]),
             5 | 6 => world.partitions.clear(),
             7 => {
-                let write_latency =
-                    Some(Duration::from_secs(2)).filter(|_| world.rng.below(2) == 0);
+                let write_latency = (world.rng.below(2) == 0).then_some(Duration::from_secs(2));
                 world.members.get_mut(&one).expect("present").write_latency = write_latency;
             }
             8 if world.is_up(one) => world.step(one, Input::HandOver),

@@ -16,7 +16,7 @@ use flotilla_model::inventory::{
 };
 use flotilla_model::{ContainerId, Key, NetworkId, NodeId};
 use flotilla_runtime::clock;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 use raft_store::watch;
 
 use crate::changes::Changes;
@@ -29,7 +29,7 @@ pub struct SharedInventory {
     pub oom_kills: OomKills,
     /// The nodes that may have the helper of a volume move.
     pub move_helpers: MoveHelpers,
-    inventory: RwLock<Inventory>,
+    inventory: RecursiveRwLock<Inventory>,
     /// A node has changed since the outage was last updated. Written only under the inventory's write lock.
     is_outage_stale: AtomicBool,
     publishers: Publishers,
@@ -76,8 +76,8 @@ impl SharedInventory {
     }
 
     /// Locks the inventory for one decision.
-    pub fn read(&self) -> RwLockReadGuard<'_, Inventory> {
-        self.inventory.read_recursive()
+    pub fn read(&self) -> RecursiveRwLockReadGuard<'_, Inventory> {
+        self.inventory.read()
     }
 
     /// Subscribes to changes of tasks, overlay members, switches and agents.

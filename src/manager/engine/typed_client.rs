@@ -36,8 +36,8 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
             if response.status().is_success() {
                 return Ok(response);
             }
-            // bollard would read an error without a size limit. It would also report 304 as success, but callers must
-            // know that no event follows.
+            // bollard would read an error without a size limit. For most requests it would also report 304 as success, but
+            // callers must know that no event follows.
             let reply = client.collect(response).await.map_err(to_bollard)?;
             Err(bollard::errors::Error::DockerResponseServerError {
                 status_code: reply.status.as_u16(),

@@ -25,7 +25,7 @@ pub(super) struct FingerprintVerifier {
 impl FingerprintVerifier {
     /// Creates a verifier pinned to this fingerprint.
     pub(super) fn new(issuer: [u8; PART_BYTES]) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = flotilla_transport::crypto_provider();
         Self { issuer, provider }
     }
 

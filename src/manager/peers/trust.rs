@@ -63,7 +63,7 @@ impl Trust {
             issuer: Issuer::new(params, issuer_key),
             tokens: hmac::Key::new(hmac::HMAC_SHA256, &derive(cluster, &key, b"join tokens")),
             own_key: KeyPair::generate().expect("the system has random numbers"),
-            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            provider: flotilla_transport::crypto_provider(),
         }
     }
 
@@ -188,7 +188,7 @@ pub(super) enum Error {
 pub(super) fn join_client_config(
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<ClientConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = flotilla_transport::crypto_provider();
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

@@ -382,7 +382,7 @@ pub(super) fn update_service(
             .as_ref()
             .is_some_and(|it| it.state == UpdateState::Paused && !it.is_proven);
     if !keeps_previous {
-        service.previous = Some(before.spec).filter(|_| is_kept);
+        service.previous = is_kept.then_some(before.spec);
     }
     service.update = match service.job_iteration == before.job_iteration {
         true => new_update(cluster, &service, rollback, is_paused_on_trial),

@@ -181,7 +181,7 @@ mod tests {
             (Request::Generation(Vec::new()), 1),
             (Request::StorageIn(String::new(), list), 3),
         ] {
-            assert_eq!(postcard::to_stdvec(&request).unwrap()[0], position);
+            assert_eq!(postcard::to_vec(&request).unwrap()[0], position);
         }
     }
 }

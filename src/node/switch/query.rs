@@ -163,6 +163,7 @@ fn empty_response(query: &Packet<'_>) -> Packet<'static> {
         opt_codes: Vec::new(),
         udp_packet_size: EDNS_BYTES,
         version: 0,
+        flags: 0,
     });
     response
 }
@@ -213,6 +214,7 @@ pub(crate) mod tests {
             opt_codes: Vec::new(),
             udp_packet_size,
             version: 0,
+            flags: 0,
         });
         packet.build_bytes_vec().expect("a packet")
     }

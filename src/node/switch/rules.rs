@@ -188,9 +188,8 @@ fn keys(offset: i32, value: &[u8], mask: &[u8]) -> Vec<Key> {
         let mut padded = vec![0; lead];
         padded.extend_from_slice(bytes);
         padded.resize(padded.len().next_multiple_of(4), 0);
-        let words = padded.chunks_exact(4);
-        let words = words.map(|word| word.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte)));
-        words.collect::<Vec<_>>()
+        let words = padded.as_chunks().0.iter();
+        Vec::from_iter(words.copied().map(u32::from_be_bytes))
     };
     let words = words(value).into_iter().zip(words(mask));
     let keys = (begin..).step_by(4).zip(words);

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use flotilla_protocol::agent::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::{default_provider, sign};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::ring::sign;
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -47,7 +49,7 @@ impl Identity {
             .to_vec();
         let key = public_key(&public)?;
         let pair = Arc::new(CertifiedKey::new(vec![public.into()], private));
-        let provider = Arc::new(default_provider());
+        let provider = crypto_provider();
         let verifier = Arc::new(Possession(provider.signature_verification_algorithms));
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
@@ -150,4 +152,13 @@ impl ClientCertVerifier for Possession {
     ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
     }
+}
+
+/// Returns the cryptography of the TLS connections of node programs.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange, but aws-lc-rs is much larger and harder to cross-compile"
+)]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }

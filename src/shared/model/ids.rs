@@ -96,41 +96,59 @@ macro_rules! hex_id {
 
 hex_id!(
     /// A container's engine-assigned ID: 64 hexadecimal digits.
-    ContainerId, 32, "a container id of 64 hexadecimal digits"
+    ContainerId,
+    32,
+    "a container id of 64 hexadecimal digits"
 );
 hex_id!(
     /// A SHA-256 hash.
-    Digest, 32, "a digest of 64 hexadecimal digits"
+    Digest,
+    32,
+    "a digest of 64 hexadecimal digits"
 );
 hex_id!(
     /// A network's ID, the cluster's or an engine's: 64 hexadecimal digits.
-    NetworkId, 32, "a network id of 64 hexadecimal digits"
+    NetworkId,
+    32,
+    "a network id of 64 hexadecimal digits"
 );
 hex_id!(
     /// The ID of a create request, stored in the label `com.flotilla.id`. It identifies the container both before and
     /// after the engine assigns an ID.
-    RequestId, 16, "a request id of 32 hexadecimal digits"
+    RequestId,
+    16,
+    "a request id of 32 hexadecimal digits"
 );
 hex_id!(
     /// The cluster's ID, given at its first start: the value of the label `com.flotilla.cluster`.
-    ClusterId, 16, "a cluster id of 32 hexadecimal digits"
+    ClusterId,
+    16,
+    "a cluster id of 32 hexadecimal digits"
 );
 hex_id!(
     /// A node's ID, given when it joins. Never reused.
-    NodeId, 16, "a node id of 32 hexadecimal digits"
+    NodeId,
+    16,
+    "a node id of 32 hexadecimal digits"
 );
 hex_id!(
     /// A manager's ID: random and never reused.
-    ManagerId, 16, "a manager id of 32 hexadecimal digits"
+    ManagerId,
+    16,
+    "a manager id of 32 hexadecimal digits"
 );
 
 hex_id!(
     /// The serial number of a certificate that the cluster signed.
-    Serial, 16, "a serial number of 32 hexadecimal digits"
+    Serial,
+    16,
+    "a serial number of 32 hexadecimal digits"
 );
 hex_id!(
     /// The ID of a encrypted body on disk: the hash of its bytes.
-    BlobId, 32, "a blob id of 64 hexadecimal digits"
+    BlobId,
+    32,
+    "a blob id of 64 hexadecimal digits"
 );
 
 fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
@@ -139,8 +157,8 @@ fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     if digits.len() != 2 * bytes.len() {
         return None;
     }
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = hex_digit(pair[0])? << 4 | hex_digit(pair[1])?;
+    for (byte, [high, low]) in bytes.iter_mut().zip(digits.as_chunks().0) {
+        *byte = hex_digit(*high)? << 4 | hex_digit(*low)?;
     }
     Some(bytes)
 }
@@ -220,17 +238,20 @@ macro_rules! swarm_id {
 
 swarm_id!(
     /// A service's ID as clients see it.
-    ServiceId, "a service id of 25 digits and lower-case letters"
+    ServiceId,
+    "a service id of 25 digits and lower-case letters"
 );
 
 swarm_id!(
     /// The ID of one task of a service, as clients see it.
-    TaskId, "a task id of 25 digits and lower-case letters"
+    TaskId,
+    "a task id of 25 digits and lower-case letters"
 );
 
 swarm_id!(
     /// The ID of a secret or a config, as clients see it.
-    FileId, "an id of 25 digits and lower-case letters"
+    FileId,
+    "an id of 25 digits and lower-case letters"
 );
 
 impl TaskId {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use raft_store::sim::SeededRng;
-use rand::Rng;
+use rand::RngExt as _;
 
 use crate::spawn::Process;
 

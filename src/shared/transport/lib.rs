@@ -44,7 +44,7 @@ use crate::certificates::TlsContent;
 
 pub use plain::{connect_local, keep_alive};
 pub use ssh::process::use_ssh_config;
-pub use tls::check_files as check_tls_files;
+pub use tls::{check_files as check_tls_files, crypto_provider};
 
 pub use advice::{Unexplained, of_refusal as advice_for_refusal};
 pub use body::{Body, BoxError, CollectError, collect_limited, empty, full, io_cause};

@@ -105,7 +105,7 @@ fn config(files: &TlsFiles, content: &TlsContent) -> Result<ClientConfig, BadFil
     let roots = roots(&files.ca, &content.ca)?;
     let certificates = certificates(&files.certificate, &content.cert)?;
     let key = private_key(&files.key, &content.key)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crypto_provider();
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| BadFile::new(&files.ca, error))?
@@ -197,6 +197,15 @@ impl AsyncWrite for TlsConnection {
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
+}
+
+/// Returns the cryptography of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "it lacks post-quantum key exchange, but aws-lc-rs is much larger and harder to cross-compile"
+)]
+pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 #[cfg(test)]

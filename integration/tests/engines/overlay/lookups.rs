@@ -62,6 +62,7 @@ impl Inside {
                 opt_codes: Vec::new(),
                 udp_packet_size,
                 version: 0,
+                flags: 0,
             });
         }
         let query = query.build_bytes_vec()?;

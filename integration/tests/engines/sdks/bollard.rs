@@ -15,11 +15,11 @@ use bollard::models::{
 use bollard::query_parameters::{
     AttachContainerOptionsBuilder, BuildImageOptionsBuilder, CommitContainerOptionsBuilder,
     CreateContainerOptionsBuilder, CreateImageOptionsBuilder, DownloadFromContainerOptionsBuilder,
-    EventsOptionsBuilder, ImportImageOptionsBuilder, InspectNetworkOptions,
-    ListContainersOptionsBuilder, LogsOptionsBuilder, PruneContainersOptionsBuilder,
-    PruneNetworksOptionsBuilder, PruneVolumesOptionsBuilder, RemoveContainerOptionsBuilder,
-    RemoveImageOptions, RemoveVolumeOptions, StatsOptionsBuilder, TagImageOptionsBuilder,
-    UploadToContainerOptionsBuilder,
+    EventsOptionsBuilder, ExportImageOptions, ImportImageOptionsBuilder, InspectImageOptions,
+    InspectNetworkOptions, ListContainersOptionsBuilder, LogsOptionsBuilder,
+    PruneContainersOptionsBuilder, PruneNetworksOptionsBuilder, PruneVolumesOptionsBuilder,
+    RemoveContainerOptionsBuilder, RemoveImageOptions, RemoveVolumeOptions, StatsOptionsBuilder,
+    TagImageOptionsBuilder, UploadToContainerOptionsBuilder,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
@@ -305,25 +305,45 @@ async fn images(docker: &Docker) -> Result<()> {
             .any(|line| line.contains("Successfully tagged rs/built:1")),
         "{received:?}"
     );
-    let built = docker.inspect_image("rs/built:1").await?.id;
+    let built = docker
+        .inspect_image("rs/built:1", None::<InspectImageOptions>)
+        .await?
+        .id;
     ensure!(docker.image_history("rs/built:1").await?.len() > 1);
     let tag = TagImageOptionsBuilder::new().repo("rs/other").tag("2");
     docker.tag_image("rs/built:1", Some(tag.build())).await?;
-    ensure!(docker.inspect_image("rs/other:2").await?.id == built);
-    let saved: Vec<Bytes> = docker.export_image("rs/other:2").try_collect().await?;
+    ensure!(
+        docker
+            .inspect_image("rs/other:2", None::<InspectImageOptions>)
+            .await?
+            .id
+            == built
+    );
+    let saved: Vec<Bytes> = docker
+        .export_image("rs/other:2", None::<ExportImageOptions>)
+        .try_collect()
+        .await?;
     for name in ["rs/built:1", "rs/other:2"] {
         docker
             .remove_image(name, None::<RemoveImageOptions>, None)
             .await?;
     }
-    let gone = docker.inspect_image("rs/other:2").await;
+    let gone = docker
+        .inspect_image("rs/other:2", None::<InspectImageOptions>)
+        .await;
     refused(gone, 404, "No such image: rs/other:2")?;
     let load = ImportImageOptionsBuilder::new().build();
     let _: Vec<_> = docker
         .import_image(load, bollard::body_full(saved.concat().into()), None)
         .try_collect()
         .await?;
-    ensure!(docker.inspect_image("rs/other:2").await?.id == built);
+    ensure!(
+        docker
+            .inspect_image("rs/other:2", None::<InspectImageOptions>)
+            .await?
+            .id
+            == built
+    );
     let mut user = body(&["cat", "/it"]);
     user.image = Some("rs/other:2".to_owned());
     let id = start(docker, user).await?;

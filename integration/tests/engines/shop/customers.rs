@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use integration::lab::Lab;
 use integration::web::curl;
-use rand::RngCore as _;
+use rand::Rng as _;
 use tempfile::TempDir;
 
 /// The pause between the orders of one customer.

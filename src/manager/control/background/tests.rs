@@ -209,7 +209,7 @@ async fn a_failed_target_is_retried_until_a_new_one_ends_the_delay() {
 async fn a_wait_covers_its_own_targets_and_no_later_ones() {
     let task = Settings::default();
     let changes = async {
-        for target in 3.. {
+        for target in 3..100 {
             sleep(SECOND * 3 / 4).await;
             task.targets.set('a', target);
         }

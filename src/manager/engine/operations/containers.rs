@@ -46,7 +46,7 @@ impl Host {
             docker.start_container(&id, None).await
         });
         Box::pin(start.map(|result| match result {
-            Ok(()) => Ok(StartOutcome::Started),
+            Ok(_) => Ok(StartOutcome::Started),
             Err(error) if error.has_status(StatusCode::NOT_MODIFIED) => {
                 Ok(StartOutcome::AlreadyRunning)
             }
@@ -68,7 +68,7 @@ impl Host {
         });
         Box::pin(stop.map(|result| match result {
             Err(error) if error.has_status(StatusCode::NOT_MODIFIED) => Ok(false),
-            result => result.map(|()| true),
+            result => result.map(|_| true),
         }))
     }
 

@@ -62,7 +62,7 @@ async fn post(webhook: &Webhook, body: String) -> Result<StatusCode, Box<dyn Err
     // A machine without certificate authorities can still use plain HTTP.
     let response = match url.starts_with("https:") {
         true => {
-            let provider = rustls::crypto::ring::default_provider();
+            let provider = flotilla_transport::crypto_provider();
             let connector =
                 HttpsConnectorBuilder::new().with_provider_and_platform_verifier(provider)?;
             client

@@ -176,9 +176,7 @@ pub fn parse_location(
     let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
     if !kind.eq_ignore_ascii_case("s3") {
         let is_plain = rest.starts_with('/') && !rest.starts_with("//") && rest.len() > 1;
-        let path = Some(rest.to_owned())
-            .filter(|_| is_plain)
-            .ok_or_else(invalid)?;
+        let path = is_plain.then(|| rest.to_owned()).ok_or_else(invalid)?;
         let node = view.inventory.node_by_reference(kind);
         let node = node
             .ok_or_else(|| LocationError::NoSuchNode(kind.to_owned()))?

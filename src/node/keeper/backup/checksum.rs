@@ -43,7 +43,7 @@ impl Checksum {
     }
 
     fn add(&mut self, path: &TreePath, block: Option<Block>) -> io::Result<()> {
-        let bytes = postcard::to_stdvec(&(path, block)).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&(path, block)).map_err(io::Error::other)?;
         self.sum = self.sum.wrapping_add(xxh3_128(&bytes));
         Ok(())
     }

@@ -97,7 +97,7 @@ pub(crate) fn serve(
     let result = match operation {
         Operation::List(path) => storage
             .list(&path)
-            .and_then(|it| postcard::to_stdvec(&it).map_err(io::Error::other)),
+            .and_then(|it| postcard::to_vec(&it).map_err(io::Error::other)),
         Operation::Read(path, range) => storage.read(&path, range),
         Operation::Write(path, length) => {
             let bytes = read_bytes(link, length)?;

@@ -51,7 +51,7 @@ impl Storage for Failing {
         let fewer = |it: usize| it.checked_sub(1).filter(|_| path == "snapshots");
         if (self
             .2
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, fewer))
         .is_ok()
         {
             listed.push(("ab".repeat(32), 100));

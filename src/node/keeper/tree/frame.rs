@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 const MAX_BYTES: usize = 4 << 20;
 
 pub(crate) fn write(to: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    let mut bytes = postcard::to_extend(value, vec![0; 4]).map_err(io::Error::other)?;
+    let mut bytes = vec![0; 4];
+    postcard::to_extend(value, &mut bytes).map_err(io::Error::other)?;
     let length = checked(bytes.len() - 4)? as u32;
     bytes[..4].copy_from_slice(&length.to_le_bytes());
     to.write_all(&bytes)

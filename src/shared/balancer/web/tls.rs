@@ -73,7 +73,7 @@ fn config(pem: &[u8]) -> Result<ServerConfig, BadCertificate> {
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or(BadCertificate::NoCertificate)?;
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| BadCertificate::NoPrivateKey)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = flotilla_agent::identity::crypto_provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))

@@ -21,7 +21,7 @@ use rustls::{CertificateError, DistinguishedName, ServerConfig};
 use super::authority::{self, Records};
 use super::files::{BadFile, Reloading, TlsFiles, bad_key, certificates, private_key, read};
 use super::names::{HostNames, server_names};
-use super::server::{Error, provider, settings};
+use super::server::{Error, settings};
 use crate::verify_signatures;
 
 /// The server's side of the dashboard's connections.
@@ -57,7 +57,11 @@ impl Signer {
         let serial = Serial::from_random(clock::random_bytes());
         let certificate = authority.sign_for_browsers(&key, &self.names, serial, clock::now())?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let certified = Arc::new(CertifiedKey::from_der(vec![certificate], key, &provider())?);
+        let certified = Arc::new(CertifiedKey::from_der(
+            vec![certificate],
+            key,
+            &crate::crypto_provider(),
+        )?);
         *last = Some((authority.certificate().to_owned(), Arc::clone(&certified)));
         Ok(certified)
     }
@@ -99,7 +103,7 @@ impl BrowserServer {
     pub fn with_pinned_clients(self, file: &Path) -> Result<Self, Error> {
         let verifier = Arc::new(Pinned {
             known: certificates(file, &read(file)?)?,
-            provider: provider(),
+            provider: crate::crypto_provider(),
         });
         Ok(Self { verifier, ..self })
     }
@@ -112,7 +116,7 @@ impl BrowserServer {
         };
         let resolver = Arc::new(SingleCertAndKey::from(certified));
         Ok(Arc::new(settings(
-            provider(),
+            crate::crypto_provider(),
             Arc::clone(&self.verifier),
             resolver,
         )?))
@@ -122,7 +126,8 @@ impl BrowserServer {
 fn from_files(files: &TlsFiles) -> Result<CertifiedKey, BadFile> {
     let chain = certificates(&files.certificate, &read(&files.certificate)?)?;
     let key = private_key(&files.key, &read(&files.key)?)?;
-    CertifiedKey::from_der(chain, key, &provider()).map_err(|error| bad_key(files, &error))
+    CertifiedKey::from_der(chain, key, &crate::crypto_provider())
+        .map_err(|error| bad_key(files, &error))
 }
 
 /// Accepts only the pinned certificates, regardless of issuer.

@@ -65,7 +65,7 @@ impl Server {
     /// Uses the cluster CA. `names` are added to the machine's own.
     pub fn of_cluster(records: Arc<dyn Records>, names: Vec<String>) -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(super::authority::Error::from)?;
-        let provider = provider();
+        let provider = crate::crypto_provider();
         let signing_key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let signing_key = provider.key_provider.load_private_key(signing_key)?;
         Ok(Self::Cluster(Box::new(ClusterServer {
@@ -125,7 +125,7 @@ pub fn check_files(files: &TlsFiles) -> Result<(), BadFile> {
 }
 
 fn from_files(files: &TlsFiles) -> Result<ServerConfig, BadFile> {
-    let provider = provider();
+    let provider = crate::crypto_provider();
     let content = files.read()?;
     let roots = roots(&files.ca, &content.ca)?;
     let certificates = certificates(&files.certificate, &content.cert)?;
@@ -135,10 +135,6 @@ fn from_files(files: &TlsFiles) -> Result<ServerConfig, BadFile> {
         .map_err(|error| bad_key(files, &error))?;
     let resolver = Arc::new(SingleCertAndKey::from(certified));
     settings(provider, verifier, resolver).map_err(|error| BadFile::new(&files.certificate, error))
-}
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Accepts certificates that one of `roots` has signed for a client.

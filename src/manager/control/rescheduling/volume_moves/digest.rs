@@ -67,9 +67,8 @@ impl Reader {
 
 impl Digest {
     fn add(&mut self, hash: &[u8]) {
-        for (sum, part) in self.sum.iter_mut().zip(hash.chunks_exact(8)) {
-            let part = part.iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
-            *sum = sum.wrapping_add(part);
+        for (sum, part) in self.sum.iter_mut().zip(hash.as_chunks().0) {
+            *sum = sum.wrapping_add(u64::from_be_bytes(*part));
         }
         self.entries += 1;
     }

@@ -2,7 +2,6 @@
 //!
 //! **Invariant**: errors never contain a URL, because its query has a signature.
 
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -220,7 +219,7 @@ fn trusted_cas(read: impl Fn(&str) -> Option<Vec<u8>>) -> io::Result<Vec<Certifi
 
 fn tls(roots: Vec<Certificate<'static>>) -> TlsConfig {
     TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .unversioned_rustls_crypto_provider(flotilla_agent::identity::crypto_provider())
         .root_certs(RootCerts::from(roots))
         .build()
 }
