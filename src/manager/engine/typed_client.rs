@@ -1,12 +1,12 @@
 //! The typed client for the manager's own requests: bollard over a custom transport, which reuses the connection pool
-//! and adds the version prefix that bollard 0.21 omits.
+//! and replaces bollard's API version with one that the engine supports.
 //!
 //! **Invariant**: proxied responses never pass through here, since unknown fields would be lost. Nor do requests whose
 //! response body is needed: bollard takes only hyper's own body type, and reads it without a size limit.
 
 use std::sync::Arc;
 
-use api_compat::protocol::version::ApiVersion;
+use api_compat::protocol::version::{ApiVersion, split_version_prefix};
 use bollard::{BollardRequest, Docker};
 use flotilla_transport::io_cause;
 use http_body_util::BodyExt as _;
@@ -28,7 +28,11 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
                 .path_and_query()
                 .map_or_else(|| "/".to_owned(), |target| target.as_str().to_owned());
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-            let target = client.versioned(request.method(), ApiVersion::MAX, &target);
+            let target = client.versioned(
+                request.method(),
+                ApiVersion::MAX,
+                split_version_prefix(&target).1,
+            );
             let response = client
                 .call_unversioned(&target, request)
                 .await

@@ -30,7 +30,7 @@ type Name<'a> = &'a (dyn Display + Sync);
 type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 impl Host {
-    /// Sends a bollard request that changes an object. `request` gets the escaped name.
+    /// Sends a bollard request that changes an object.
     fn modify<'a, T: Send + 'a, F>(
         &'a self,
         name: Name<'_>,
@@ -39,13 +39,13 @@ impl Host {
     where
         F: Future<Output = Result<T, bollard::errors::Error>> + Send + 'a,
     {
-        let response = request(typed(&self.client), escape(name));
+        let response = request(typed(&self.client), name.to_string());
         let response = response.map_err(|error| from_bollard(&self.client, error));
         Box::pin(self.measured("change", Box::pin(response)))
     }
 }
 
-/// Escapes a name for a URL path, which bollard does not do. Network names may contain any character.
+/// Escapes a name for the path of a request that does not go through bollard. Network names may contain any character.
 fn escape(name: Name<'_>) -> String {
     const RESERVED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#').add(b'\\');
     utf8_percent_encode(&name.to_string(), RESERVED).to_string()
