@@ -47,6 +47,8 @@ fn measure(table: &mut Table) -> Result<()> {
     let lab = Lab::start(&Spec::hosts(2))?;
     lab.each(true_to_size)?;
     let cluster = Cluster::over(&lab)?;
+    // Docker's overlay is not encrypted either.
+    cluster.flotilla("settings encryption=off")?.ok()?;
     let reference = dockers(&lab)?;
     let actual = flotillas(&lab, &cluster)?;
     table.part(

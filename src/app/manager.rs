@@ -110,6 +110,7 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         prefix_names: config.names == Names::Node,
         configured_names: config.configured_names(),
         switch_images,
+        forwards_ports: config.entry_point != Scope::Off,
         has_ingress: config.entry_point != Scope::Off
             && config
                 .entry_point_address

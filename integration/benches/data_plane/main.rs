@@ -25,6 +25,8 @@ const PARTS: [(&str, Part); 6] = [
 fn main() -> ExitCode {
     bench::in_parts(&PARTS, |lab, cluster| {
         lab.each(images::nginx)?;
+        // The parts compare plain traffic with that of networks with `--opt encrypted`.
+        cluster.flotilla("settings encryption=off")?.ok()?;
         cluster.ok("swarm init").map(drop)
     })
 }

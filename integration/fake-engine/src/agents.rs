@@ -80,7 +80,12 @@ impl Agent {
             return serde_json::to_value(keeper::Status { key, ..status }).ok();
         }
         let Some(ingress) = self.ingress() else {
-            return Some(json!({"keys": keys, "peers": {}}));
+            let link = |(name, peer): (String, tunnel::Peer)| {
+                let endpoint = format!("{}:{}", peer.address, tunnel::PORT);
+                (name, json!({"state": "established", "endpoint": endpoint}))
+            };
+            let peers: Value = self.tunnel()?.peers.into_iter().map(link).collect();
+            return Some(json!({"keys": keys, "peers": peers}));
         };
         let open = ingress
             .ports
@@ -91,8 +96,10 @@ impl Agent {
             .filter(|it| it.accepts)
             .map(|it| it.container)
             .collect();
+        let linked = ingress.nodes.iter().filter(|(_, node)| node.key.is_some());
+        let linked: Vec<_> = linked.map(|(id, _)| id).collect();
         Some(
-            json!({"key": keys.current, "in_use": in_use, "blocked": [], "waking": [], "unreachable": [], "traffic": {}}),
+            json!({"key": keys.current, "in_use": in_use, "blocked": [], "waking": [], "unreachable": [], "linked": linked, "traffic": {}}),
         )
     }
 }

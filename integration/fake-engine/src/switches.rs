@@ -64,6 +64,7 @@ impl Engine {
         let report = Report::State {
             revision: known.revision,
             connected: true,
+            can_encrypt: true,
         };
         serde_json::to_string(&report).ok()
     }

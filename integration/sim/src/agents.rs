@@ -64,10 +64,16 @@ pub(crate) async fn in_small_world(
 
 async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
     let world = &client.world;
-    deploy(client).await?;
+    // Half of the seeds begin in clear text, and switch during the faults.
+    deploy_with(client, one_of(rng, &["on", "off"])).await?;
+    require(client.set("encryption", "on").await, "encryption")?;
     inject_faults(client, rng).await;
     heal(world);
     sleep(SETTLE_TIME).await;
+    require(
+        !world.seen().awaits_encryption(),
+        "the network is still plain",
+    )?;
     check_routes(world, SERVICE, world.hosts.len())?;
     restart_with_an_unlisted_node(client).await?;
     client.set("key-rotation", "5s").await;
@@ -94,11 +100,15 @@ async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
 }
 
 pub(crate) async fn deploy(client: &Client) -> Result<(), String> {
+    deploy_with(client, "on").await
+}
+
+async fn deploy_with(client: &Client, encryption: &str) -> Result<(), String> {
     client.init_swarm(1).await;
     require(client.enable_overlay().await, "the nodes got no addresses")?;
     for (key, value) in [
         ("node-ingress", "all"),
-        ("encryption", "on"),
+        ("encryption", encryption),
         ("key-rotation", "30s"),
     ] {
         require(client.set(key, value).await, key)?;

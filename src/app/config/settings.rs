@@ -149,7 +149,7 @@ pub struct Settings {
     #[arg(long, value_name = "PORT")]
     #[serde(deserialize_with = "text")]
     pub ingress_health_port: Option<String>,
-    /// Encrypt new overlay networks, and the ingress's connections to tasks: `on` or `off` [default: off]
+    /// Encrypt overlay networks, and the ingress's connections to tasks: `on` or `off` [default: on]
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text")]
     pub encryption: Option<String>,

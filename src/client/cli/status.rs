@@ -128,6 +128,7 @@ fn add_alerts(all: &mut Vec<Problem>, alerts: &Alerts) {
             None => all.push(Problem::new(object, message)),
         }
     }
+    all.extend((alerts.network_problems.iter()).map(|why| Problem::new("network", why.clone())));
     let delivery = alerts.delivery_problem.iter();
     all.extend(
         delivery.map(|why| Problem::new("alerts", format!("they do not reach the webhook {why}"))),

@@ -140,6 +140,10 @@ impl IngressServer {
             if self.settings.scope == Scope::Off {
                 return stopping.wait().await;
             }
+            let relay = Arc::clone(self.listeners.balancer.relay());
+            self.manager
+                .agents
+                .follow_relay_links(move || relay.linked());
             let _ = tokio::time::timeout(SYNC_TIMEOUT, self.fleet.until_listed()).await;
             let maintenance = Arc::clone(&self).maintenance();
             self.tasks
@@ -160,7 +164,9 @@ impl IngressServer {
                 if !nodes.is_empty() {
                     self.update_relays();
                 }
-                if (nodes.iter()).any(|it| now.expects_shutdown(*it) != seen.expects_shutdown(*it))
+                if now.policy().encryption != seen.policy().encryption
+                    || (nodes.iter())
+                        .any(|it| now.expects_shutdown(*it) != seen.expects_shutdown(*it))
                 {
                     ports.extend(self.listeners.balancer.ports().into_iter().map(|id| {
                         IngressPort {
@@ -213,6 +219,9 @@ impl IngressServer {
     pub fn follows<'a>(&'a self, container: &'a Container) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let now = self.fleet.inventory.get(&container.id);
+            if let Some(now) = &now {
+                Box::pin(self.until_relayed(now)).await;
+            }
             let now_publishes = now.is_some_and(|now| !now.published.is_empty());
             if now_publishes || !container.published.is_empty() {
                 let revision = self.fleet.inventory.published_revision();

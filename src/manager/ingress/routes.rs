@@ -8,16 +8,22 @@ use std::time::Duration;
 
 use api_compat::extensions::labels;
 use flotilla_balancer::protocol::{self, Node, Port, PortId, Service, ShortId};
-use flotilla_model::ContainerId;
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, NodeId};
+use flotilla_planner::agents::encryption::can_relay;
 use flotilla_planner::routing;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 
 use crate::port_error::PortError;
-use crate::port_table::{Backend, IngressPort};
-use crate::{IngressServer, lock, node_address};
+use crate::port_table::{Backend, IngressPort, Publication};
+use crate::{IngressServer, Scope, lock, node_address};
 
 /// The interval between cleanups of idle connections and counters.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a start waits for a link to its node's relay. After that, `flotilla status` reports the cause.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(5);
+const RELAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long clients may wait for the replacement of a moving container to listen.
 const REPLACEMENT_STARTUP_SECONDS: i64 = 30;
 
@@ -70,6 +76,12 @@ impl IngressServer {
             return Ok(None);
         };
         self.check_port_free(port).await?;
+        let backends = wanted.services.iter_mut().flat_map(|it| &mut it.backends);
+        for backend in backends.filter(|it| it.is_public) {
+            if let Ok(node) = backend.node.parse() {
+                backend.is_relayed = self.needs_relay(node).await;
+            }
+        }
         wanted.address = self.address_for(wanted.address)?;
         self.listeners.balancer.route(&wanted).await;
         Ok(Some(wanted.address))
@@ -86,6 +98,35 @@ impl IngressServer {
             }
             _ => Ok(wanted.or(self.settings.address)),
         }
+    }
+
+    /// Returns true if connections to the ports that a node's containers publish go through its relay.
+    async fn needs_relay(&self, node: NodeId) -> bool {
+        let is_encrypted = self.manager.cluster().policy().encryption;
+        match self.fleet.host(&node) {
+            Some(host) if is_encrypted => !self.listeners.is_local(&host.info).await,
+            _ => is_encrypted,
+        }
+    }
+
+    /// Waits for the relay through which a started container is reached. A node's first published port starts it.
+    pub(super) async fn until_relayed(&self, container: &Container) {
+        let node = container.host.id;
+        let has_ports = Publication::of(container).is_some();
+        let can_relay = || self.manager.core.view(|view| can_relay(view, node));
+        if self.settings.scope == Scope::Off
+            || !has_ports
+            || !self.needs_relay(node).await
+            || !can_relay()
+        {
+            return;
+        }
+        // The relay of the node's last container may be on its way out.
+        self.manager.agents.until_updated().await;
+        let relay = self.listeners.balancer.relay();
+        let node = node.to_string();
+        let linked = poll_until(RELAY_POLL_INTERVAL, || relay.reaches(&node));
+        let _ = tokio::time::timeout(RELAY_TIMEOUT, linked).await;
     }
 
     /// Tells the balancer which nodes have a relay.
@@ -124,7 +165,7 @@ fn standalone(
     id: PortId,
     containers: &[Backend],
     replacement: impl Fn(ContainerId) -> Option<ContainerId>,
-    is_leaving: impl Fn(flotilla_model::NodeId) -> bool,
+    is_leaving: impl Fn(NodeId) -> bool,
     now_seconds: i64,
 ) -> Port {
     let is_healthy = |id| {
@@ -141,6 +182,7 @@ fn standalone(
         is_fallback: false,
         accepts: !replacement(it.container).is_some_and(is_healthy),
         is_relayed: false,
+        is_public: true,
         proxy_protocol: None,
     });
     let leaving = containers.iter().map(|it| is_leaving(it.node));

@@ -291,6 +291,7 @@ impl Cluster {
             Command::RenumberNetwork { network, from, to } => {
                 networks::renumber_network(self, network, from, to)
             }
+            Command::Encrypt { networks } => Ok(crate::encryption::encrypt(self, networks)),
             Command::BeginRemoveNetwork { network } => {
                 networks::begin_remove_network(self, network)
             }

@@ -39,6 +39,11 @@ pub fn protection_differs(cluster: &Cluster, before: &Cluster) -> bool {
         || (!(now.is_empty() && then.is_empty()) && volumes().any(is_protected))
 }
 
+/// Returns true if a placement has gained or lost a published port since `before`.
+pub fn publishers_differ(cluster: &Cluster, before: &Cluster) -> bool {
+    !cluster.ports().has_same_publishers(before.ports())
+}
+
 /// Returns true if a node has gained or lost a scoped socket since `before`.
 pub fn sockets_differ(cluster: &Cluster, before: &Cluster) -> bool {
     let mut changes = before.index.sockets.diff(&cluster.index.sockets);

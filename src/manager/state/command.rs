@@ -459,6 +459,11 @@ pub enum Command {
         /// The new VNI.
         to: u32,
     },
+    /// Puts encryption into effect, also in these overlay networks. Has no effect if a user has turned it off.
+    Encrypt {
+        /// The networks, each with its new create request.
+        networks: BTreeMap<NetworkId, String>,
+    },
     /// Records that a node's engine has created the network.
     RealiseNetwork {
         /// The network.

@@ -41,6 +41,8 @@ pub(crate) const OWNERS: u32 = 11;
 pub(crate) const DEPLOYS: u32 = 12;
 /// The feature level that adds revisions, rollouts, pre-deploy commands, uploads for services, and the setting for local edits.
 pub(crate) const REVISIONS: u32 = 13;
+/// The feature level at which an upgraded cluster switches to encryption.
+pub(crate) const ENCRYPTION: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +94,8 @@ impl Command {
     pub const fn feature_level(&self) -> u32 {
         if let Self::RaiseFeatureLevel { level } = self {
             *level
+        } else if matches!(self, Self::Encrypt { .. }) {
+            ENCRYPTION
         } else {
             1
         }

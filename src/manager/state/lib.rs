@@ -20,6 +20,7 @@ mod command;
 pub mod connections;
 pub mod deferred;
 mod deploys;
+mod encryption;
 mod envelope;
 mod files;
 mod format1;

@@ -48,6 +48,17 @@ pub struct PortHolder {
 }
 
 impl PortTable {
+    /// Returns the node and the placement of each published port, whether its container runs or not.
+    pub fn all_publishers(&self) -> impl Iterator<Item = (NodeId, RequestId)> {
+        self.published
+            .iter()
+            .map(|(_, _, node, request)| (*node, *request))
+    }
+
+    pub(crate) fn has_same_publishers(&self, other: &Self) -> bool {
+        self.published.diff(&other.published).next().is_none()
+    }
+
     /// Returns the holders of a port number, each with its node and address.
     pub fn holders(
         &self,

@@ -110,6 +110,7 @@ impl Agent for Switch {
         let state = Report::State {
             revision: self.configuration.revision,
             connected: self.is_connected,
+            can_encrypt: self.data_plane.has_tun,
         };
         paths.chain(self.problem.clone()).chain([state]).collect()
     }
@@ -204,7 +205,8 @@ impl Switch {
         let current = self.corrected.as_ref().unwrap_or(&self.configuration);
         let services = self.data_plane.apply_services(current, &self.silent);
         let is_applied = applied.is_ok();
-        let connected = applied.and_then(|()| self.data_plane.connect());
+        let has_peers = !self.configuration.peers.is_empty();
+        let connected = applied.and_then(|()| self.data_plane.connect(has_peers));
         self.is_connected = connected.is_ok();
         match connected.and(services) {
             Ok(()) => {
@@ -252,8 +254,8 @@ impl Switch {
 fn check_change(current: Option<&Configuration>, new: &Configuration) -> Result<(), Unsupported> {
     new.check()?;
     let current = current.filter(|current| current.revision <= new.revision);
-    if current.is_some_and(|current| current.encryption.is_some() != new.encryption.is_some()) {
-        return Err(Unsupported::EncryptionChanged);
+    if current.is_some_and(|current| current.encryption.is_some() && new.encryption.is_none()) {
+        return Err(Unsupported::EncryptionRemoved);
     }
     Ok(())
 }

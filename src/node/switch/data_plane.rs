@@ -27,6 +27,8 @@ pub struct DataPlane {
     tunnel: Option<Tunnel>,
     tun: Option<Tun>,
     services: Services,
+    /// True once a TUN device could be created.
+    pub(crate) has_tun: bool,
 }
 
 /// A VXLAN device and the state attached to it.
@@ -62,12 +64,14 @@ impl DataPlane {
             tunnel: None,
             tun: None,
             services: Services::default(),
+            has_tun: false,
         })
     }
 
     /// Reconciles the kernel's state with the configuration.
     pub fn apply(&mut self, configuration: &Configuration) -> Result<(), ApplyError> {
         let applied = self.try_apply(configuration);
+        self.has_tun = self.has_tun || self.tun.is_some() || crate::encrypted::has_tun();
         applied.map_err(|error| {
             self.remove();
             match configuration.encryption {
@@ -99,11 +103,11 @@ impl DataPlane {
     }
 
     /// Connects an encrypted network to the node's tunnel. This enables IP forwarding, so the services come first.
-    pub fn connect(&mut self) -> Result<(), ApplyError> {
+    pub fn connect(&mut self, has_peers: bool) -> Result<(), ApplyError> {
         let Some(tun) = &mut self.tun else {
             return Ok(());
         };
-        tun.connect(&mut self.socket)
+        tun.connect(&mut self.socket, has_peers)
             .map_err(|error| encrypted_error(&error))
     }
 

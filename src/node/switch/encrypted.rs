@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
+use flotilla_protocol::tunnel::WITHOUT_ENCRYPTION;
 use flotilla_tunnel::attachment::{Attachment, Offer};
 
 use crate::data_plane::{DEVICE, replace_routes};
@@ -60,8 +61,8 @@ impl Tun {
         [self.veth.index, self.index]
     }
 
-    /// Starts routing, and keeps the device attached to the tunnel.
-    pub fn connect(&mut self, socket: &mut Socket) -> io::Result<()> {
+    /// Starts routing, and keeps the device attached to the tunnel. A switch without peers needs no tunnel.
+    pub fn connect(&mut self, socket: &mut Socket, has_peers: bool) -> io::Result<()> {
         if !self.is_routing {
             neighbour::disable_proxy_delay(self.veth.index)?;
             for device in self.devices() {
@@ -78,8 +79,11 @@ impl Tun {
                     error.kind()
                 );
                 io::Error::new(io::ErrorKind::NotConnected, message)
-            })?;
-            self.attachment = Some(attachment);
+            });
+            self.attachment = match has_peers {
+                true => Some(attachment?),
+                false => attachment.ok(),
+            };
         }
         Ok(())
     }
@@ -97,7 +101,7 @@ impl Tun {
         let builder = tun_rs::DeviceBuilder::new().name(DEVICE).mtu(offer.mtu);
         let device = builder.offload(true).enable(true).build_sync().map_err(|error| {
             io::Error::other(format!(
-                "cannot create a TUN device: {error}; run `modprobe tun` on the host, and allow containers to use /dev/net/tun"
+                "cannot create a TUN device: {error}; run `modprobe tun` on the host, and allow containers to use /dev/net/tun; {WITHOUT_ENCRYPTION}"
             ))
         })?;
         let index = link::index_of(socket, DEVICE)?;
@@ -113,4 +117,13 @@ impl Tun {
             attachment: None,
         })
     }
+}
+
+/// Returns true if a TUN device can be created. It disappears again with its file.
+pub(crate) fn has_tun() -> bool {
+    tun_rs::DeviceBuilder::new()
+        .name("probe0")
+        .enable(false)
+        .build_sync()
+        .is_ok()
 }

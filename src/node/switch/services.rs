@@ -25,7 +25,8 @@ pub struct Services {
     backends: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     /// The backends that may have connections, with their container names.
     connected: BTreeMap<Ipv4Addr, Option<String>>,
-    is_prepared: bool,
+    /// Set once the common table exists: whether it lets the switch route between containers.
+    is_router: Option<bool>,
     /// The devices on which IP forwarding is enabled.
     forwarding: Option<[u32; 2]>,
 }
@@ -41,20 +42,17 @@ impl Services {
         silent: &[Subnet],
     ) -> io::Result<()> {
         let desired = desired(configuration, silent);
-        if desired.is_empty() && !self.is_prepared {
+        if desired.is_empty() && self.is_router.is_none() {
             return Ok(());
         }
-        if !self.is_prepared {
+        let is_router = configuration.encryption.is_some();
+        if self.is_router != Some(is_router) {
             let source = configuration.block.service_source();
-            nftables::prepare(
-                source,
-                configuration.encryption.is_some(),
-                configuration.service_block,
-            )?;
+            nftables::prepare(source, is_router, configuration.service_block)?;
             // Services have to work on a kernel without `CONFIG_NF_CONNTRACK_TIMEOUT` too.
             drop(nftables::keep_half_closed());
             route::add_local(socket, source)?;
-            self.is_prepared = true;
+            self.is_router = Some(is_router);
         }
         self.set_backends(socket, &desired)?;
         self.flush_conntrack(&desired, configuration)?;

@@ -23,6 +23,7 @@ pub(super) struct Backend {
     is_fallback: bool,
     /// Part of the identity, so that idle connections in clear text are dropped when it changes.
     is_relayed: bool,
+    pub(super) is_public: bool,
 }
 
 impl From<&protocol::Backend> for Backend {
@@ -33,6 +34,7 @@ impl From<&protocol::Backend> for Backend {
             is_healthy: backend.is_healthy,
             is_fallback: backend.is_fallback,
             is_relayed: backend.is_relayed,
+            is_public: backend.is_public,
         }
     }
 }
@@ -220,6 +222,7 @@ mod tests {
             is_healthy: true,
             is_fallback: false,
             is_relayed: false,
+            is_public: false,
         }
     }
 

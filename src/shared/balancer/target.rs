@@ -76,6 +76,7 @@ impl Target {
         Destination {
             node: node.to_owned(),
             container: self.backend.container,
+            is_public: self.backend.is_public,
             port: PortId {
                 protocol,
                 number: self.backend.port,

@@ -57,8 +57,12 @@ pub struct Policy {
     pub node_ingress: Option<Vec<String>>,
     /// The TCP port of the health URL on those nodes.
     pub ingress_health_port: u16,
-    /// Whether new overlay networks, and the ingress's connections to tasks, are encrypted.
+    /// Whether new overlay networks, and the ingress's connections to tasks, are encrypted. See also
+    /// [`Self::wants_encryption`].
     pub encryption: bool,
+    /// Whether a user has turned encryption off. Up to version 0.4.0 it was off by default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub declines_encryption: bool,
     /// Whether the managers' local sockets refuse accounts that are not users, instead of taking them for admins.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_unlisted_users: bool,
@@ -107,7 +111,8 @@ impl Default for Policy {
             service_hostconfig: HostOptions::default(),
             node_ingress: Some(Vec::new()),
             ingress_health_port: HEALTH_PORT,
-            encryption: false,
+            encryption: true,
+            declines_encryption: false,
             refuses_unlisted_users: false,
             updates_start_first: false,
             applies_deploy_keys: true,
@@ -240,12 +245,18 @@ impl Policy {
         Self {
             missing_bind: MissingBind::Refuse,
             node_ingress: None,
+            encryption: false,
             applies_deploy_keys: false,
             warns_of_local_edits: false,
             keep_revisions: None,
             monitoring: MonitoringSettings::if_absent(),
             ..Self::default()
         }
+    }
+
+    /// Returns the setting `encryption`. An upgraded cluster has it on before it takes effect.
+    pub const fn wants_encryption(&self) -> bool {
+        !self.declines_encryption
     }
 
     /// Returns the CPU and memory that may be reserved on a node of this size.

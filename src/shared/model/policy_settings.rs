@@ -189,7 +189,10 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "service-hostconfig" => policy.service_hostconfig = service_hostconfig(text)?,
         "node-ingress" => policy.node_ingress = node_ingress(text)?,
         "ingress-health-port" => policy.ingress_health_port = ingress_health_port(text)?,
-        "encryption" => policy.encryption = encryption(text)?,
+        "encryption" => {
+            policy.encryption = encryption(text)?;
+            policy.declines_encryption = !policy.encryption;
+        }
         "unlisted-users" => {
             policy.refuses_unlisted_users = keyword(text, &[("admin", false), ("refuse", true)])?;
         }
@@ -259,7 +262,12 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
             Some(constraints) => constraints.join(","),
         },
         "ingress-health-port" => policy.ingress_health_port.to_string(),
-        "encryption" => if policy.encryption { "on" } else { "off" }.to_owned(),
+        "encryption" => if policy.wants_encryption() {
+            "on"
+        } else {
+            "off"
+        }
+        .to_owned(),
         "unlisted-users" if policy.refuses_unlisted_users => "refuse".to_owned(),
         "unlisted-users" => "admin".to_owned(),
         "key-rotation" => humantime::format_duration(policy.key_rotation).to_string(),
@@ -443,7 +451,7 @@ mod tests {
                 " node.labels.edge == true, node.role!=manager",
             ),
             ("ingress-health-port", "81"),
-            ("encryption", "ON"),
+            ("encryption", "OFF"),
             ("unlisted-users", " Refuse"),
             ("key-rotation", "1h"),
             ("default-network-driver", "overlay"),

@@ -111,9 +111,9 @@ pub enum Unsupported {
         "{0} addresses are outside their node's block; the limit per switch is {MAX_SINGLE_ADDRESSES}"
     )]
     SingleAddresses(usize),
-    /// It differs from the switch's in whether it is encrypted.
-    #[error("encryption cannot be turned on or off: recreate the switch")]
-    EncryptionChanged,
+    /// It is plain, but the switch's is encrypted.
+    #[error("encryption cannot be turned off: recreate the switch")]
+    EncryptionRemoved,
 }
 
 /// The settings of the VXLAN device, identical on all nodes of a network.
@@ -198,6 +198,9 @@ pub enum Report {
         revision: u64,
         /// False while the data plane is not set up. [`Report::Problem`] gives the reason.
         connected: bool,
+        /// True if the switch can create the TUN device of an encrypted network. One of version 0.4.0 cannot change to it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        can_encrypt: bool,
     },
     /// An error.
     #[serde(rename = "trouble")]
@@ -321,6 +324,7 @@ mod tests {
             Report::State {
                 revision: 7,
                 connected: true,
+                can_encrypt: false,
             },
             r#"{"state":{"revision":7,"connected":true}}"#,
         );

@@ -194,6 +194,9 @@ pub struct Backend {
     pub accepts: bool,
     /// True if other hosts must connect through its node's relay.
     pub is_relayed: bool,
+    /// True for an ordinary container, whose port is open on all addresses of its node. Only managers route to those.
+    #[serde(skip)]
+    pub is_public: bool,
     /// The PROXY protocol version that it expects.
     pub proxy_protocol: Option<ProxyProtocol>,
 }
@@ -299,6 +302,9 @@ pub struct Status {
     pub waking: BTreeSet<String>,
     /// The nodes with backends that it cannot reach.
     pub unreachable: BTreeSet<String>,
+    /// The nodes whose relay it has a path to. Version 0.4.0 does not report them.
+    #[serde(default)]
+    pub linked: BTreeSet<String>,
     /// The traffic of each service.
     pub traffic: BTreeMap<String, Traffic>,
 }

@@ -1,4 +1,4 @@
-//! `flotilla network check` and `docker info` name what keeps traffic from being encrypted or from passing.
+//! `flotilla network check` names what keeps encrypted traffic from passing.
 
 use anyhow::{Result, ensure};
 use integration::agents::{self, ALL, TUNNEL};
@@ -13,7 +13,7 @@ use crate::data_plane::workloads::{member, reaches};
 pub(crate) fn problems(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let host = lab.host(1);
     let occupant = ClientNetwork::of_host(host)?.run(|| udp_socket(4794))?;
-    cluster.ok("network create -d overlay --attachable --opt encrypted ov")?;
+    cluster.ok("network create -d overlay --attachable ov")?;
     member(cluster, lab.host(0), "ov", "here")?;
     member(cluster, host, "ov", "there")?;
     check_reports(
@@ -25,6 +25,7 @@ pub(crate) fn problems(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
     let blocked = lab.block_udp(&Traffic::one_way(&[lab.host(0).ip()], &[host.ip()]), 4794)?;
     check_reports(cluster, "handshakes from host1 do not arrive at host2")?;
+    check_reports(cluster, "`flotilla settings encryption=off`")?;
     blocked.end()?;
 
     // The switch gets a device file without a driver, and has to create its device again.
@@ -44,28 +45,7 @@ pub(crate) fn problems(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     ))?;
     check_reports(cluster, "run `modprobe tun` on the host")?;
     host.shell(&format!("rm {file}"))?;
-    reaches(cluster, "here", "there", "there")?;
-
-    // An address for documentation, on the host's own interface.
-    host.shell("ip address replace 203.0.113.2/32 dev eth0")?;
-    let warned = warns_about_public_address(lab, cluster);
-    host.shell("ip address delete 203.0.113.2/32 dev eth0")?;
-    warned
-}
-
-fn warns_about_public_address(lab: &Lab, cluster: &Cluster) -> Result<()> {
-    cluster.ok("network create -d overlay --attachable plain")?;
-    cluster.ok("network connect plain here")?;
-    cluster.ok("network connect plain there")?;
-    let warnings = cluster.ok("info -f {{.Warnings}}")?;
-    ensure!(!warnings.contains("not encrypted"), "{warnings}");
-    let update = format!("node update {} --address 203.0.113.2", lab.host(1).name());
-    cluster.flotilla(&update)?.ok()?;
-    wait::until_true("a warning about the plain network", TIMEOUT, || {
-        let warnings = cluster.ok("info -f {{.Warnings}}")?;
-        Ok(warnings.contains("network plain is not encrypted")
-            && !warnings.contains("network ov is not"))
-    })
+    reaches(cluster, "here", "there", "there")
 }
 
 fn check_reports(cluster: &Cluster, expected: &str) -> Result<()> {

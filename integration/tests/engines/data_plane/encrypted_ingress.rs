@@ -1,18 +1,19 @@
 //! Ingress to tasks on other hosts is encrypted, also through NAT. Clients that send the marker connect over loopback,
 //! so a capture sees only what the cluster forwards.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use integration::agents::{self, TUNNEL};
 use integration::cluster::Cluster;
-use integration::lab::{ClientNetwork, Host, Lab};
-use integration::web::{curl, gets};
+use integration::lab::{ClientNetwork, Host, Lab, Traffic};
+use integration::wait;
+use integration::web::{self, curl, gets};
 
 use crate::data_plane::ingress::serves;
 use crate::data_plane::traffic::{
     MARKER, assert_encrypted, echo, echo_connection, large_echo, udp_echo, under_load,
 };
-use crate::data_plane::with_cluster;
 use crate::data_plane::workloads::{ECHO, assert_private, member, reaches, service, task};
+use crate::data_plane::{TIMEOUT, with_cluster};
 
 const STACK: &str = "
 services:
@@ -24,17 +25,13 @@ services:
     deploy:
       mode: global
       labels: {com.flotilla.http: 'true'}
-networks:
-  default:
-    driver_opts: {encrypted: ''}
 ";
 
-pub(crate) fn setting(lab: &Lab) -> Result<()> {
+pub(crate) fn by_default(lab: &Lab) -> Result<()> {
     let first = lab.host(0);
     let hidden = lab.host(2);
     let _nat = lab.behind_nat(hidden)?;
     with_cluster(lab, Cluster::over(lab)?, |cluster| {
-        cluster.flotilla("settings encryption=on")?.ok()?;
         let capture = lab.capture()?;
         for (host, port) in [(lab.host(1), 7002), (hidden, 7003)] {
             let name = format!("echo{port}");
@@ -54,6 +51,13 @@ pub(crate) fn setting(lab: &Lab) -> Result<()> {
             ClientNetwork::of_host(first)?.run(client)?;
         }
 
+        // The manager forwards an ordinary container's port through the relay too, as soon as it has started.
+        let node = lab.host(1).name();
+        cluster.ok(&format!(
+            "run -d -p 7004:7 -e constraint:node=={node} {ECHO}"
+        ))?;
+        large_echo(&echo_connection("127.0.0.1", 7004)?)?;
+
         cluster.ok("network create -d overlay --attachable ov")?;
         let here = member(cluster, first, "ov", "here")?;
         let there = member(cluster, hidden, "ov", "there")?;
@@ -69,10 +73,67 @@ pub(crate) fn setting(lab: &Lab) -> Result<()> {
     })
 }
 
+/// A plain network waits while the tunnels' port is closed, and then changes without the loss of a connection.
+pub(crate) fn switch(lab: &Lab) -> Result<()> {
+    with_cluster(lab, Cluster::over(lab)?, |cluster| {
+        cluster.flotilla("settings encryption=off")?.ok()?;
+        cluster.ok("network create -d overlay --attachable ov")?;
+        let node = lab.host(2).name();
+        service(
+            cluster,
+            "echo",
+            &format!("--network ov -p 7002:7 --constraint node.hostname=={node} {ECHO}"),
+        )?;
+        let here = member(cluster, lab.host(0), "ov", "here")?;
+        let there = member(cluster, lab.host(1), "ov", "there")?;
+        reaches(cluster, "here", "echo", "echo")?;
+        let format = "{{(index .Endpoint.VirtualIPs 0).Addr}}";
+        let virtual_ip = cluster.ok(&format!("service inspect -f '{format}' echo"))?;
+        let (virtual_ip, _) = virtual_ip.split_once('/').context("no virtual IP")?;
+        let addresses = [&*there.address, virtual_ip];
+        let mut streams = Vec::new();
+        for address in addresses {
+            streams.push(here.network.run(|| echo_connection(address, 7))?);
+        }
+        let requests = || {
+            streams.iter_mut().try_for_each(echo)?;
+            addresses.iter().try_for_each(|address| {
+                here.network
+                    .run(|| echo(&mut web::connect(&format!("{address}:7"))?))
+            })
+        };
+        let status_shows = |text: &str| {
+            wait::until_true(&format!("the status to show {text:?}"), TIMEOUT, || {
+                let status = cluster.flotilla("status")?.stdout;
+                ensure!(status.contains(text), "{status}");
+                Ok(true)
+            })
+        };
+        let blocked = lab.block_udp(&Traffic::of(lab.host(1).ip()), 4794)?;
+        under_load(requests, || {
+            cluster.flotilla("settings encryption=on")?.ok()?;
+            status_shows("node host2 does not reach host1, host3: open UDP port 4794")?;
+            blocked.end()?;
+            let options = "network inspect -f {{.Options}} ov";
+            wait::until_true("an encrypted network", TIMEOUT, || {
+                Ok(cluster.ok(options)?.contains("encrypted"))
+            })?;
+            status_shows("run `docker service update --force echo`")
+        })?;
+
+        let capture = lab.capture()?;
+        streams.iter().try_for_each(large_echo)?;
+        cluster.ok("service update -q --force echo")?;
+        assert_private(lab.host(2), "echo")?;
+        echo_connection("127.0.0.1", 7002)?;
+        status_shows("No problems.")?;
+        assert_encrypted(capture)
+    })
+}
+
 /// The manager's connections to a relay, old and new, outlast the time in which its former key is accepted.
 pub(crate) fn key_rotation(lab: &Lab) -> Result<()> {
     with_cluster(lab, Cluster::over(lab)?, |cluster| {
-        cluster.flotilla("settings encryption=on")?.ok()?;
         service(cluster, "echo", &format!("-p 7002:7 {ECHO}"))?;
         let mut stream = echo_connection("127.0.0.1", 7002)?;
         let request =

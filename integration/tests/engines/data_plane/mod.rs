@@ -56,8 +56,12 @@ pub(crate) fn suite() -> Suite {
             availability::three_managers,
         ),
         case(
-            "the_encryption_setting_covers_ingress",
-            encrypted_ingress::setting,
+            "traffic_is_encrypted_by_default",
+            encrypted_ingress::by_default,
+        ),
+        case(
+            "a_plain_network_becomes_encrypted_under_load",
+            encrypted_ingress::switch,
         ),
         case(
             "a_key_rotation_drops_no_relayed_connection",

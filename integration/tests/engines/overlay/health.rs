@@ -37,8 +37,10 @@ fn close(host: &Host, from: &Host, is_closed: bool) -> Result<()> {
     Ok(())
 }
 
+/// Creates a plain network. `data_plane` has the faults of encrypted ones.
 fn network_on_all(lab: &Lab) -> Result<Cluster> {
     let cluster = Cluster::over(lab)?;
+    cluster.flotilla("settings encryption=off")?.ok()?;
     cluster.ok("network create -d overlay ov")?;
     for (index, host) in lab.hosts().iter().enumerate() {
         let node = host.name();

@@ -178,7 +178,7 @@ impl<'lab> Joined<'lab> {
             let order = SwitchRequest::Configure(Box::new(configuration.clone()));
             let revision = self.revision;
             self.tell(host, &order, |report| {
-                matches!(report, Report::State { revision: now, connected: true } if *now == revision)
+                matches!(report, Report::State { revision: now, connected: true, .. } if *now == revision)
             })
             .with_context(|| format!("{} does not follow", host.name()))?;
         }

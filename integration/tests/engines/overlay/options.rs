@@ -30,9 +30,9 @@ pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
         (
             "--subnet 172.28.0.0/16 --ip-range 172.28.5.0/24",
             "172.28.5.0/24",
-            1450,
+            1440,
         ),
-        ("--subnet 172.28.0.0/26 --internal", "172.28.0.0/26", 1450),
+        ("--subnet 172.28.0.0/26 --internal", "172.28.0.0/26", 1440),
     ] {
         cluster.ok(&format!(
             "network create -d overlay --label tier=one {options} ov"

@@ -7,12 +7,14 @@
 //! | `wakeups` | waits for the clients of services that are scaled to zero |
 //! | `tracker` | what the leader knows about each agent; waiting for updates |
 //! | `queries` | reports on demand |
+//! | `encryption` | switches an existing cluster to encryption |
 //! | `jobs` | work for keepers |
 //! | `stops` | containers that a keeper stops for a copy |
 //! | `socket_links` | connections from the scoped sockets of containers |
 //!
 //! **Invariant**: a slow node delays no other node's configuration.
 
+pub(crate) mod encryption;
 pub(crate) mod jobs;
 mod planning;
 pub(crate) mod queries;
@@ -22,15 +24,18 @@ mod sync;
 pub(crate) mod tracker;
 mod wakeups;
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_model::NodeId;
+use flotilla_planner::agents::encryption::{unreached_relays, warnings};
 use flotilla_planner::agents::problems;
 use flotilla_protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_runtime::KeyedLock;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
+use self::encryption::RelayLinks;
 use self::planning::AgentPlanning;
 use self::sync::AgentSyncs;
 use self::wakeups::Wakeups;
@@ -50,6 +55,9 @@ pub struct Agents {
     core: Arc<Core>,
     autoscaler: Arc<Autoscaler>,
     warnings: Warnings,
+    encryption_obstacles: Warnings,
+    /// Set if this manager opens published ports.
+    relay_links: OnceLock<RelayLinks>,
     /// Keeps a node's agents from importing their image twice.
     creating: KeyedLock<NodeId>,
     socket_clients: Arc<socket_links::SocketClients>,
@@ -61,6 +69,8 @@ impl Agents {
             core: Arc::clone(core),
             autoscaler: Arc::clone(autoscaler),
             warnings: Warnings::default(),
+            encryption_obstacles: Warnings::default(),
+            relay_links: OnceLock::new(),
             creating: KeyedLock::default(),
             socket_clients: socket_links::SocketClients::new(core),
         })
@@ -107,9 +117,15 @@ impl Agents {
 
     /// Returns the warnings about agents and encryption. It never waits for a node.
     pub fn warnings(&self) -> Vec<String> {
-        let mut all = self.core.view(problems::encryption_warnings);
+        let obstacles = self.encryption_obstacles.get();
+        let mut all = (self.core).view(|view| warnings(view, &obstacles));
         all.extend(self.warnings.get());
         all
+    }
+
+    /// Sets the source of the nodes whose relay this manager's ingress reaches.
+    pub fn follow_relay_links(&self, links: impl Fn() -> BTreeSet<String> + Send + Sync + 'static) {
+        self.relay_links.get_or_init(|| RelayLinks(Box::new(links)));
     }
 
     /// Returns the public key that belongs to [`Core::relay_seed`] in a generation.
@@ -141,7 +157,12 @@ impl Periodic for IngressChecks<'_> {
         let check = || async {
             let nodes = core.cluster().nodes().map(|node| node.id).collect();
             let reports = queries::newest_reports(core, Kind::Ingress, nodes).await;
-            core.view(|view| problems::ingress_warnings(view, &reports))
+            let linked = self.0.relay_links.get().map(|links| links.0());
+            core.view(|view| {
+                let mut all = problems::ingress_warnings(view, &reports);
+                all.extend(linked.and_then(|it| unreached_relays(view, &it)));
+                all
+            })
         };
         self.0.warnings.refresh(check).await;
         Ok(())

@@ -278,6 +278,7 @@ fn affects_agents(now: &Cluster, before: &Cluster) -> bool {
         && changes::updated_nodes(now, before).is_empty()
         && changes::files(now, before).is_empty()
         && changes::routed_ports(now, before).is_empty())
+        || changes::publishers_differ(now, before)
         || changes::protection_differs(now, before)
         || changes::sockets_differ(now, before)
 }

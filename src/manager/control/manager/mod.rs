@@ -18,6 +18,7 @@ use raft_store::watch;
 use tracing::info_span;
 
 use crate::Files;
+use crate::agents::encryption::EncryptionChecks;
 use crate::agents::{Agents, IngressChecks};
 use crate::autoscaling::Autoscaling;
 use crate::images::replication::Replication;
@@ -174,7 +175,9 @@ impl Manager {
     async fn check_data_plane(self: Arc<Self>) {
         let background = &self.core.background;
         let overlays = background.repeat(OverlayChecks(&self.networks));
-        either(overlays, background.repeat(IngressChecks(&self.agents))).await;
+        let ingress = background.repeat(IngressChecks(&self.agents));
+        let encryption = background.repeat(EncryptionChecks(&self.agents));
+        either(overlays, either(ingress, Box::pin(encryption))).await;
     }
 
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each

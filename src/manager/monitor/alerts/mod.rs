@@ -101,6 +101,11 @@ impl Alerter {
         Alerts {
             alerts: committed.chain(self.leaderless.lock().clone()).collect(),
             delivery_problem: self.delivery_problem.lock().clone(),
+            network_problems: [
+                self.manager.agents.warnings(),
+                self.manager.networks.network_warnings(),
+            ]
+            .concat(),
         }
     }
 }

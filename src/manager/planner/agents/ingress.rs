@@ -1,6 +1,7 @@
 //! Plans the ingress of each node.
 //!
-//! A node needs one if the `node-ingress` setting selects it, or as a relay while any service is encrypted.
+//! A node needs one if the `node-ingress` setting selects it, or as a relay: on all nodes while any service is encrypted,
+//! and on those whose containers publish ports that a manager on another host opens.
 //!
 //! **Invariant**: only selected nodes get the keys of certificates.
 
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use api_compat::swarm::task_spec::Placement;
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::{Availability, NodeId, Service, ServiceFile};
+use flotilla_model::{Availability, NodeId, PortClaim, PortOrigin, Service, ServiceFile};
 use flotilla_protocol::agent::{Kind, Partial as _, PublicKey};
 use flotilla_protocol::ingress::{
     Certificate, CertificateName, Configuration, Node, Port, PortId, RoutesVersion, ShortId, Tls,
@@ -71,8 +72,9 @@ struct Part {
 /// Returns the nodes that need an ingress, each with whether it opens the published ports. Includes those that cannot
 /// run one.
 pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
+    let forwarded = forwarded_nodes(view);
     if published_ports(view).next().is_none() {
-        return BTreeMap::new();
+        return forwarded.into_iter().map(|node| (node, false)).collect();
     }
     let unfit = view.policy().node_ingress.clone().map(|constraints| {
         scheduler::unfit_for(
@@ -93,6 +95,35 @@ pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
     nodes
         .filter(|(_, is_selected)| *is_selected || needs_relay)
         .collect()
+}
+
+/// Returns the nodes whose relay carries the managers' connections to ordinary published ports.
+fn forwarded_nodes(view: &View<'_>) -> BTreeSet<NodeId> {
+    let cluster = view.cluster;
+    let located = || cluster.nodes().flat_map(|node| node.managers.keys());
+    // Another manager may open ports although this one does not.
+    let are_forwarded = view.settings.forwards_ports || located().nth(1).is_some();
+    if !are_forwarded || !(cluster.policy().encryption || cluster.awaits_encryption()) {
+        return BTreeSet::new();
+    }
+    let is_forwarded =
+        |claim: &PortClaim| claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
+    let mut nodes = BTreeSet::new();
+    for (node, request) in cluster.ports().all_publishers() {
+        if !nodes.contains(&node)
+            && cluster
+                .placement(request)
+                .is_some_and(|it| it.ports.iter().any(is_forwarded))
+        {
+            nodes.insert(node);
+        }
+    }
+    // The only node needs none if the manager runs there.
+    nodes.retain(|node| {
+        let is_remote = remote_address(view, *node).is_some() && located().next().is_none();
+        is_remote || !view.is_single()
+    });
+    nodes
 }
 
 impl Draft {
@@ -348,7 +379,9 @@ fn ports_of(service: &Service) -> impl Iterator<Item = PortId> {
 
 pub(super) fn needs_relay(view: &View<'_>) -> bool {
     let has_relay = |(node, _)| routing::relay_key(view.cluster, node).is_some();
-    unobserved(view).any(has_relay)
+    view.cluster.awaits_encryption()
+        || !forwarded_nodes(view).is_empty()
+        || unobserved(view).any(has_relay)
         || view.cluster.routed_containers().any(|(placement, _)| {
             routing::are_encrypted(view.cluster, placement.networks.iter().copied())
                 || placement

@@ -4,6 +4,7 @@
 //! **Invariant**: containers that the leader has not observed yet keep their traffic, and delay no other change.
 
 mod container;
+pub mod encryption;
 pub mod ingress;
 pub mod keeper;
 pub mod lifecycle;

@@ -1,17 +1,14 @@
-//! Explains the problems of agents, and warns about traffic in clear text.
+//! Explains the problems of agents.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 
 use flotilla_model::admin_api::{NetworkCheck, NetworkProblem};
 use flotilla_model::{NodeId, Protocol};
 use flotilla_protocol::ingress::{self, PortId, RELAY_PORT};
-use flotilla_protocol::tunnel::{self, LinkState, PORT};
+use flotilla_protocol::tunnel::{self, LinkState, PORT, WITHOUT_ENCRYPTION};
 
-use super::ingress::{
-    needs_relay, published_ports, publishers, remote_address, running, wanted_nodes,
-};
-use super::{Report, Status};
+use super::ingress::{needs_relay, published_ports, remote_address, wanted_nodes};
+use super::{Report, Status, encryption};
 use crate::overlay::{Program, problem, problems};
 use crate::routing;
 use crate::view::services::{ingress_holder, nodes_needing_port};
@@ -49,7 +46,10 @@ pub fn ingress_warnings(
             continue;
         }
         let obstacle = overlay::program_obstacle(view, seen, Program::Agents);
-        warnings.extend(obstacle.map(|why| format!("node {name} has no ingress: {why}")));
+        warnings.extend(obstacle.map(|why| match encryption::relay_obstacle(view, seen).filter(|_| needs_relay(view)) {
+            Some(_) => format!("node {name} has no ingress, and other hosts do not forward to its ports: {why}; use another node, {WITHOUT_ENCRYPTION}"),
+            None => format!("node {name} has no ingress: {why}"),
+        }));
         match reports.get(&node) {
             Some(Some(report)) => {
                 warnings.extend(
@@ -115,13 +115,12 @@ fn status_warnings(view: &View<'_>, node: NodeId, status: &ingress::Status) -> V
         .filter(|it| view.is_up(*it))
         .partition(|it| relay.is_some() || has_tcp_task(view, *it));
     let ports = match relay {
-        Some(_) => format!("TCP port {RELAY_PORT}"),
-        None => "the tasks' published ports".to_owned(),
+        Some(_) => format!("TCP port {RELAY_PORT} between them, {WITHOUT_ENCRYPTION}"),
+        None => "the tasks' published ports between them".to_owned(),
     };
     let [unreachable, unchecked] = [unreachable, unchecked].map(|it| view.node_names(it));
-    let unreachable = (!unreachable.is_empty()).then(|| {
-        format!("the ingress of node {name} cannot reach {unreachable}: open {ports} between them")
-    });
+    let unreachable = (!unreachable.is_empty())
+        .then(|| format!("the ingress of node {name} cannot reach {unreachable}: open {ports}"));
     let unchecked = (!unchecked.is_empty()).then(|| {
         let port = view.policy().ingress_health_port;
         format!("the ingress of node {name} cannot check the UDP tasks of {unchecked}: open TCP port {port} between them")
@@ -134,57 +133,6 @@ fn has_tcp_task(view: &View<'_>, node: NodeId) -> bool {
     let containers = view.inventory.on_node(&node);
     let mut ports = containers.flat_map(|it| it.ingress.iter().flatten());
     ports.any(|port| port.protocol == Protocol::Tcp)
-}
-
-/// Returns the warnings about networks and ports that should be encrypted.
-pub fn encryption_warnings(view: &View<'_>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for network in view
-        .cluster
-        .networks()
-        .filter(|it| it.is_overlay() && !it.is_encrypted())
-    {
-        let name = &network.name;
-        let nodes = overlay::overlay_nodes(view, network);
-        let mut addresses = nodes
-            .iter()
-            .filter_map(|it| overlay::address(view.inventory.node(*it)?));
-        if view.policy().encryption {
-            warnings.push(format!(
-                "network {name} is not encrypted, because it predates encryption=on: recreate it"
-            ));
-        } else if nodes.len() > 1 && addresses.any(is_public) {
-            warnings.push(format!("network {name} is not encrypted, but runs between public addresses: recreate it with --opt encrypted"));
-        }
-    }
-    for service in publishers(view).filter(|it| routing::is_encrypted(view.cluster, it)) {
-        if running(view, service)
-            .flat_map(|it| it.ingress.iter().flatten())
-            .any(|it| !it.is_private)
-        {
-            let name = &service.name;
-            warnings.push(format!("tasks of service {name} still accept unencrypted connections: run `docker service update --force {name}`"));
-        }
-    }
-    for (placement, _) in view.cluster.routed_containers() {
-        if routing::are_encrypted(view.cluster, placement.networks.iter().copied())
-            && placement
-                .backend_ports()
-                .any(|claim| claim.port.address.is_none())
-        {
-            warnings.push(format!(
-                "container {} still accepts unencrypted connections: recreate it",
-                placement.name
-            ));
-        }
-    }
-    warnings
-}
-
-fn is_public(address: Ipv4Addr) -> bool {
-    // Carrier-grade NAT, which VPNs use too.
-    let is_shared = matches!(address.octets(), [100, 64..128, ..]);
-    !(address.is_private() || address.is_link_local() || is_shared)
 }
 
 /// Sets the problems of an encrypted network from the reports of its tunnels, by node name. Their causes replace the
@@ -248,7 +196,10 @@ fn link_problem(node: &str, peer: &str, link: &tunnel::Link) -> Option<NetworkPr
         LinkState::Established | LinkState::Silent => None,
         LinkState::OneWay => Some(problem(
             format!("handshakes from {node} do not arrive at {peer}: UDP port {PORT} is closed"),
-            format!("let {} receive it from {node}", link.endpoint.ip()),
+            format!(
+                "let {} receive it from {node}, {WITHOUT_ENCRYPTION}",
+                link.endpoint.ip()
+            ),
         )),
         LinkState::Rejected => Some(problem(
             format!("{node} rejects the handshakes from {peer}: their keys do not match"),
@@ -265,18 +216,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn private_and_vpn_addresses_are_not_public() {
-        for (address, expected) in [
-            ("203.0.113.9", true),
-            ("100.128.0.1", true),
-            ("100.100.0.1", false),
-            ("172.16.0.1", false),
-        ] {
-            assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
-        }
-    }
 
     #[test]
     fn a_cause_replaces_the_symptom() {

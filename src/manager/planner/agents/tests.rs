@@ -52,15 +52,15 @@ fn configurations(world: &World) -> Vec<wire::Configuration> {
 fn only_selected_nodes_open_ports_and_get_certificates() {
     let off = ("node-ingress", "off");
     let second = ("node-ingress", "node.hostname==host2");
-    let encryption = ("encryption", "on");
+    let plain = ("encryption", "off");
     for (settings, expected) in [
-        (&[off][..], &[][..]),
+        (&[off, plain][..], &[][..]),
         (&[], &[true; 3]),
         (&[("node-ingress", "all")], &[true; 3]),
-        (&[second], &[true]),
+        (&[second, plain], &[true]),
         // The others are only relays.
-        (&[second, encryption], &[false, true, false]),
-        (&[off, encryption], &[false; 3]),
+        (&[second], &[false, true, false]),
+        (&[off], &[false; 3]),
     ] {
         let all = configurations(&world(settings, 8080));
         assert_eq!(all.len(), expected.len(), "{settings:?}");
@@ -72,7 +72,7 @@ fn only_selected_nodes_open_ports_and_get_certificates() {
                 !one.certificates.is_empty(),
             ];
             assert_eq!(found, [*is_selected; 3], "{settings:?}");
-            assert_eq!(one.manager_key.is_some(), settings.contains(&encryption));
+            assert_eq!(one.manager_key.is_some(), !settings.contains(&plain));
         }
     }
 }
@@ -149,4 +149,112 @@ fn relays_accept_the_managers_former_key_for_two_minutes() {
         });
         assert_eq!(former, expected);
     }
+}
+
+/// A cluster of version 0.4.0 with default settings, and a service that publishes a port.
+fn upgraded_world() -> World {
+    let mut world = world(&[], 8080);
+    let mut policy = world.cluster.policy().clone();
+    policy.encryption = false;
+    world.apply(Command::SetPolicy(policy));
+    world
+}
+
+/// Returns the reports of relays that reach the nodes for which `reaches` holds.
+fn relay_reports(reaches: impl Fn(u8, u8) -> bool) -> BTreeMap<NodeId, Option<Report>> {
+    let report = |from| {
+        let linked = (1..=3).filter(|to| *to != from && reaches(from, *to));
+        let status = wire::Status {
+            key: PublicKey([from; 32]),
+            blocked: Vec::new(),
+            in_use: [].into(),
+            waking: [].into(),
+            unreachable: [].into(),
+            linked: linked.map(|it| node(it).to_string()).collect(),
+            traffic: [].into(),
+        };
+        let report = Report {
+            revision: 1,
+            phase: flotilla_protocol::agent::Phase::Active,
+            error: None,
+            status: Some(Status::Ingress(status)),
+        };
+        (node(from), Some(report))
+    };
+    (1..=3).map(report).collect()
+}
+
+#[test]
+fn an_upgraded_cluster_switches_only_when_all_relays_are_reached() {
+    let mut world = upgraded_world();
+    assert!(world.cluster.awaits_encryption());
+    let decide = |world: &World, relays, linked: Option<&[u8]>| {
+        let evidence = encryption::Evidence {
+            relays,
+            linked: linked.map(|it| it.iter().map(|it| node(*it).to_string()).collect()),
+            ..Default::default()
+        };
+        world.view(|view| encryption::decide(view, &evidence))
+    };
+    let all = || relay_reports(|_, _| true);
+    for (relays, linked, expected) in [
+        (
+            BTreeMap::new(),
+            None,
+            "the relay of node host1 does not run yet",
+        ),
+        (
+            relay_reports(|from, to| (from, to) != (1, 3)),
+            None,
+            "node host1 does not reach host3: open TCP port 4794 between them",
+        ),
+        (
+            all(),
+            Some(&[1, 2][..]),
+            "this manager does not reach node host3: open TCP port 4794 there",
+        ),
+    ] {
+        assert_eq!(decide(&world, relays, linked).unwrap_err()[0], expected);
+    }
+    let command = decide(&world, all(), Some(&[1, 2, 3])).unwrap();
+    assert_eq!(world.view(|view| encryption::warnings(view, &[])).len(), 1);
+    world.apply(command);
+    assert!(world.cluster.policy().encryption && !world.cluster.awaits_encryption());
+    assert!(
+        world
+            .view(|view| encryption::warnings(view, &[]))
+            .is_empty()
+    );
+}
+
+#[test]
+fn a_down_node_delays_the_switch_to_encryption() {
+    let mut world = upgraded_world();
+    world.loses(2);
+    let evidence = encryption::Evidence {
+        relays: relay_reports(|_, _| true),
+        ..Default::default()
+    };
+    let obstacles = world
+        .view(|view| encryption::decide(view, &evidence))
+        .unwrap_err();
+    assert!(
+        obstacles[0].starts_with("node host2 is down"),
+        "{obstacles:?}"
+    );
+}
+
+#[test]
+fn encryption_stays_off_if_a_user_has_turned_it_off() {
+    let mut world = world(&[("encryption", "off")], 8080);
+    assert!(!world.cluster.awaits_encryption());
+    world.apply(Command::Encrypt {
+        networks: BTreeMap::new(),
+    });
+    assert!(!world.cluster.policy().encryption);
+    assert!(
+        world
+            .view(|view| encryption::warnings(view, &[]))
+            .is_empty()
+    );
 }

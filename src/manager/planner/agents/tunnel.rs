@@ -1,4 +1,4 @@
-//! Plans the tunnel of each node that is in an encrypted network.
+//! Plans the tunnel of each node that is in an encrypted network, or in one that is about to be. A single host needs none.
 //!
 //! **Invariant**: a node switches to a new key only after every peer that may be serving has acknowledged it.
 
@@ -18,7 +18,14 @@ pub fn plan<'a>(
     acknowledged: impl Fn(NodeId) -> Option<&'a Configuration>,
 ) -> Option<AgentPlan> {
     let mut members: BTreeMap<NodeId, Vec<tunnel::Network>> = BTreeMap::new();
-    for network in view.cluster.networks().filter(|it| it.is_encrypted()) {
+    let is_switching = view.cluster.awaits_encryption();
+    let needs_tunnel = |it: &Network| it.is_encrypted() || (is_switching && it.is_overlay());
+    let has_peers = view.cluster.nodes().nth(1).is_some();
+    for network in view
+        .cluster
+        .networks()
+        .filter(|it| has_peers && needs_tunnel(it))
+    {
         let addresses = addresses(view, network)?;
         // A tunnel follows the node's first switch.
         let nodes = overlay::overlay_nodes(view, network).into_iter();

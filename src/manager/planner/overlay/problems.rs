@@ -14,6 +14,7 @@ use flotilla_model::admin_api::{
     NetworkCheck, NetworkNode, NetworkPath, NetworkProblem, SwitchState,
 };
 use flotilla_protocol::configuration::Condition;
+use flotilla_protocol::tunnel;
 
 use super::links::{Link, phrases};
 
@@ -147,7 +148,10 @@ fn link_problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
         };
         problem(
             format!("no connectivity {}: UDP port {port} is closed", phrase.text),
-            to_do,
+            match *port == tunnel::PORT {
+                true => format!("{to_do}, {}", tunnel::WITHOUT_ENCRYPTION),
+                false => to_do,
+            },
         )
     });
     let small = phrases(small, nodes.len()).into_iter().map(|phrase| {

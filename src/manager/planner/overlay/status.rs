@@ -15,6 +15,8 @@ use flotilla_protocol::{Problem, Report};
 pub struct SwitchStatus {
     /// True if the host's kernel carries the network.
     pub connected: bool,
+    /// True if the switch could carry an encrypted network.
+    pub can_encrypt: bool,
     /// A human-readable reason if it is not connected.
     pub problem: String,
     /// The network's VNI, if it is already in use on the host.
@@ -43,9 +45,14 @@ impl SwitchStatus {
                         blocked_vni = Some(vni);
                     }
                 }
-                Some(Ok(Report::State { connected, .. })) => {
+                Some(Ok(Report::State {
+                    connected,
+                    can_encrypt,
+                    ..
+                })) => {
                     return Some(Self {
                         connected,
+                        can_encrypt,
                         problem,
                         blocked_vni: blocked_vni.filter(|_| !connected),
                         paths: paths.into_values().collect(),

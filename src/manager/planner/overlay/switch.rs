@@ -1,6 +1,7 @@
 //! Builds the create body for a switch container.
 //!
-//! A switch may configure its container's network. It has little memory, and further access only in an encrypted network.
+//! A switch may configure its container's network. It has little memory, and access to the tunnel even in a plain network,
+//! which may become encrypted while it runs.
 //!
 //! **Invariant**: a switch restarts without a manager. It uses the configuration in the body, or a later one saved in
 //! its file system, which is writable only for that purpose.
@@ -61,9 +62,6 @@ impl Switch<'_> {
                 "CapDrop": ["ALL"],
                 // DAC_OVERRIDE lets it write to its root file system, which another user owns on such engines.
                 "CapAdd": ["NET_ADMIN", "NET_BIND_SERVICE", "DAC_OVERRIDE"],
-                "SecurityOpt": ["no-new-privileges"],
-                // The switch forwards frames by its own rules and must not act as a router.
-                "Sysctls": {"net.ipv4.ip_forward": "0"},
                 "Memory": MEMORY_BYTES,
                 "PidsLimit": PROCESSES,
                 "LogConfig": {"Type": "json-file", "Config": {"max-size": "1m", "max-file": "1"}},
@@ -72,9 +70,7 @@ impl Switch<'_> {
                 self.network: {"IPAMConfig": {"IPv4Address": address.to_string()}, "MacAddress": &mac},
             }},
         });
-        if self.configuration.encryption.is_some() {
-            self.add_tunnel_access(&mut body["HostConfig"]);
-        }
+        self.add_tunnel_access(&mut body["HostConfig"]);
         body
     }
 
@@ -84,6 +80,7 @@ impl Switch<'_> {
         host["Binds"] = json!([tunnel_bind(self.cluster)]);
         host["DeviceCgroupRules"] = json!(["c 10:200 rwm"]);
         host["SecurityOpt"] = json!(["no-new-privileges", "label=disable"]);
+        // The switch forwards by its own rules and must not act as a router.
         host["Sysctls"] = SWITCH_SYSCTLS.iter().copied().collect();
         if let Some(capabilities) = host["CapAdd"].as_array_mut() {
             capabilities.extend(SWITCH_CAPABILITIES.iter().map(|it| json!(it)));

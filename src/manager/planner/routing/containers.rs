@@ -124,9 +124,9 @@ fn backend(
         direct: observed.direct,
         is_healthy: container.is_healthy(),
         is_fallback: false,
+        is_public: false,
         accepts: (container.is_healthy() || has_lost_health) && !placement.is_withheld(),
-        is_relayed: claim.port.address.is_some()
-            || (is_encrypted && relay_key(cluster, node).is_some()),
+        is_relayed: observed.is_private || (is_encrypted && relay_key(cluster, node).is_some()),
         proxy_protocol: proxy_protocol_of(&ingress.spec()),
     })
 }

@@ -205,6 +205,7 @@ fn task(
         direct: port.direct,
         is_healthy,
         is_fallback: false,
+        is_public: false,
         accepts: is_healthy && cluster.accepts_connections(container.id),
         // A task from before encryption was enabled keeps its clients until its node has a relay.
         is_relayed: port.is_private || (is_encrypted && relay_key(cluster, node).is_some()),

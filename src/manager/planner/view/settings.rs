@@ -21,4 +21,6 @@ pub struct Settings {
     pub switch_images: Vec<SwitchImage>,
     /// False with `--entry-point off` or a single address. A cluster that such a manager creates opens no ports on nodes.
     pub has_ingress: bool,
+    /// Whether this manager opens the published ports of containers on any address.
+    pub forwards_ports: bool,
 }

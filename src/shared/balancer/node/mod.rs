@@ -141,6 +141,7 @@ impl Agent for NodeIngress {
             in_use: self.balancer.in_use(),
             waking: self.environment.waking(),
             unreachable: self.environment.unreachable(),
+            linked: self.balancer.relay().linked(),
             traffic: self.balancer.traffic(),
         }
     }

@@ -19,7 +19,7 @@ mod tests;
 mod tls;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -145,12 +145,19 @@ impl Relay {
     }
 
     /// Returns true if a recent heartbeat shows a path to the node.
-    pub(crate) fn reaches(&self, node: &str) -> bool {
+    pub fn reaches(&self, node: &str) -> bool {
         self.is_retired.load(Relaxed)
             || self
                 .peer(node)
                 .is_some_and(|it| it.accepts() || it.connects())
             || self.forwarder(node).is_some()
+    }
+
+    /// Returns the nodes to which recent heartbeats show a path.
+    pub fn linked(&self) -> BTreeSet<String> {
+        let mut nodes: BTreeSet<_> = lock(&self.peers).keys().cloned().collect();
+        nodes.retain(|node| self.reaches(node));
+        nodes
     }
 
     /// Connects to a task.

@@ -1,6 +1,7 @@
 //! A node's side of the relay.
 //!
-//! **Invariant**: it connects only to the published ports of tasks in its configuration.
+//! **Invariant**: for a node, it connects only to the ports of tasks in its configuration. A manager, which controls the
+//! host anyway, also reaches the ports that other containers publish.
 
 use std::io;
 use std::net::SocketAddr;
@@ -86,7 +87,14 @@ async fn forward(relay: &Relay, mut stream: Stream, to: Destination) -> io::Resu
         Message::Connected.write(&mut stream.io).await?;
         return copy_both(&mut stream.io, &mut next.io).await;
     }
-    let address = timeout(CONFIGURATION_DELAY, address_of(relay, &to)).await??;
+    let address = match to.is_public && relay.is_manager(stream.key) {
+        true => (
+            stream.socket.stream.local_addr()?.ip().to_canonical(),
+            to.port.number,
+        )
+            .into(),
+        false => timeout(CONFIGURATION_DELAY, address_of(relay, &to)).await??,
+    };
     if to.port.protocol == Protocol::Udp {
         return forward_datagrams(stream, address).await;
     }

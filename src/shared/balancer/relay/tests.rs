@@ -67,6 +67,7 @@ impl Site {
         Destination {
             node: node.to_owned(),
             container: ShortId([1; 8]),
+            is_public: false,
             port: PortId::tcp(self.task.local_addr().unwrap().port()),
         }
     }
@@ -103,6 +104,21 @@ async fn connects_directly_in_reverse_and_through_a_peer() {
             "ping pong"
         );
     }
+}
+
+#[tokio::test]
+async fn only_managers_reach_the_ports_of_ordinary_containers() {
+    let site = Site::start().await;
+    let port = Destination {
+        container: ShortId([2; 8]),
+        is_public: true,
+        ..site.task_on("public")
+    };
+    assert!(site.exchange(&site.hidden, port.clone()).await.is_err());
+    assert_eq!(
+        site.exchange(&site.manager, port).await.unwrap(),
+        "ping pong"
+    );
 }
 
 #[tokio::test]

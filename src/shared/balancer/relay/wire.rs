@@ -17,6 +17,9 @@ pub(crate) struct Destination {
     pub(crate) node: String,
     pub(crate) container: ShortId,
     pub(crate) port: PortId,
+    /// See [`Backend::is_public`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_public: bool,
 }
 
 impl Destination {
@@ -24,6 +27,7 @@ impl Destination {
         Self {
             node: backend.node.clone(),
             container: backend.container,
+            is_public: backend.is_public,
             port: PortId {
                 protocol,
                 number: backend.port,

@@ -42,4 +42,7 @@ pub struct Alerts {
     /// Why the last message did not reach the webhook.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery_problem: Option<String>,
+    /// The problems with traffic between hosts, such as closed ports or a lack of encryption.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub network_problems: Vec<String>,
 }

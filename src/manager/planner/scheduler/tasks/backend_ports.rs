@@ -8,15 +8,15 @@ use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
 use flotilla_model::{
     NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, Service, Task, TeamName,
 };
+use flotilla_protocol::tunnel::WITHOUT_ENCRYPTION;
 use flotilla_state::task_ports::{self, TaskPort};
 use flotilla_state::{Cluster, Reservation};
 use jiff::SignedDuration;
 
 use crate::access::conflicts::describe;
-use crate::overlay::Program;
+use crate::agents::encryption;
 use crate::scheduler::{Pin, Random, Unplaceable};
 use crate::view::View;
-use crate::view::overlay::program_obstacle;
 
 /// The numbers are the odd ones from here to 60999. Firewalls are open there because it is the end of the engines' range.
 /// Engines allocate from its start, and Linux gives even numbers to outgoing connections.
@@ -87,16 +87,16 @@ pub(super) fn assign(
     Ok(edited.finish())
 }
 
-/// Returns the restriction of encrypted backends to the nodes that can run a relay, unless all can.
+/// Returns the restriction of encrypted backends to the nodes that can run a relay or need none, unless that is all.
 pub(crate) fn relay_pin(view: &View<'_>) -> Option<Pin> {
     let nodes = || view.cluster.nodes().map(|node| node.id);
     let has_relay = |node: &NodeId| {
         let seen = view.inventory.node(*node);
-        seen.is_none_or(|seen| program_obstacle(view, seen, Program::Agents).is_none())
+        seen.is_none_or(|seen| encryption::relay_obstacle(view, seen).is_none())
     };
     (!nodes().all(|node| has_relay(&node))).then(|| Pin {
         nodes: nodes().filter(has_relay).collect(),
-        why: "encrypted ingress, which needs a relay on the node".to_owned(),
+        why: format!("encrypted ingress, which needs a relay that rootless engines cannot run: use a node whose engine runs as root, {WITHOUT_ENCRYPTION}"),
     })
 }
 

@@ -66,6 +66,7 @@ impl World {
                 prefix_names: false,
                 configured_names: BTreeMap::new(),
                 has_ingress: false,
+                forwards_ports: false,
                 switch_images: SwitchImage::headers_only(),
             },
             now: Timestamp::from_second(1_000).expect("a time"),
