@@ -42,6 +42,14 @@ pub(super) fn under_load(lab: &Lab) -> Result<()> {
     let container = scene.docker(&inspect)?;
     let sessions = database.state().ledger.sessions();
 
+    // The relay's port is closed at first, as on hosts that have never used it.
+    let firewall = |change: &str| {
+        let rule = |chain| format!("iptables {change} {chain} -p tcp --dport 4794 -j DROP");
+        lab.host(2)
+            .shell(&format!("{} && {}", rule("INPUT"), rule("OUTPUT")))
+    };
+    firewall("-I")?;
+
     let hosts = Vec::from_iter(lab.hosts().iter().map(Host::address));
     let served = deploys::under_load(&hosts, || {
         let first = (scene.managers.leader()? + 1) % MANAGERS;
@@ -59,6 +67,9 @@ pub(super) fn under_load(lab: &Lab) -> Result<()> {
             scene.exercise(&format!("after-{index}"))?;
         }
         scene.assert_upgraded(&before)?;
+        scene.until_status_shows("does not reach host3: open TCP port 4794")?;
+        firewall("-D")?;
+        scene.complete_encryption()?;
         shop.roll_back("1", "1").map(drop)
     })?;
     ensure!(

@@ -124,6 +124,31 @@ impl<'lab> Scene<'lab> {
         Ok(())
     }
 
+    /// Waits until `flotilla status` has this text.
+    pub(super) fn until_status_shows(&self, text: &str) -> Result<()> {
+        wait::until_true(&format!("the status to show {text:?}"), TIMEOUT, || {
+            let status = self.managers.flotilla(0, "status --all")?.stdout;
+            ensure!(status.contains(text), "{status}");
+            Ok(true)
+        })
+    }
+
+    /// Waits for the switch to encryption, and runs the command that `flotilla status` names.
+    pub(super) fn complete_encryption(&self) -> Result<()> {
+        self.until_status_shows("run `docker service update --force web`")?;
+        let options = self.docker("network inspect -f {{.Options}} back")?;
+        ensure!(options.contains("encrypted"), "{options}");
+        self.docker("service update -q --force web")?;
+        for host in self.lab.hosts() {
+            let ports = host.ps(&["-f", "name=^web\\.", "--format", "{{.Ports}}"])?;
+            ensure!(
+                ports.starts_with("127.0.0.1:") && !ports.contains(','),
+                "{ports}"
+            );
+        }
+        self.exercise("encrypted")
+    }
+
     /// Commits changes through each manager, and sends traffic between old and new containers on different hosts.
     pub(super) fn exercise(&self, stage: &str) -> Result<()> {
         self.exercise_through(&ALL, stage)
@@ -235,7 +260,8 @@ impl<'lab> Scene<'lab> {
         })
     }
 
-    /// Waits until each of these programs has one successor with another image, and the hosts have no others.
+    /// Waits until each of these programs has one successor with another image. The only other programs are those that
+    /// encryption needs.
     fn until_node_programs_are_replaced(&self, old: &BTreeSet<NodeProgram>) -> Result<()> {
         let places = |all: &BTreeSet<NodeProgram>| {
             Vec::from_iter(all.iter().map(|it| format!("{} {}", it.host, it.kind)))
@@ -245,8 +271,12 @@ impl<'lab> Scene<'lab> {
         };
         wait::until_true("new node programs", TIMEOUT, || {
             let new = self.node_programs()?;
+            let mut successors = places(&new);
+            successors.retain(|it| {
+                places(old).contains(it) || !(it.ends_with(" tunnel") || it.ends_with(" ingress"))
+            });
             ensure!(
-                places(&new) == places(old) && new.iter().all(is_upgraded),
+                successors == places(old) && new.iter().all(is_upgraded),
                 "{old:#?} became {new:#?}"
             );
             Ok(true)
