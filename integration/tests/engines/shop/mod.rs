@@ -7,6 +7,7 @@ mod checkout;
 mod customers;
 mod expected;
 mod orders;
+mod outsider;
 mod steps;
 mod tour;
 
@@ -32,6 +33,7 @@ const WHOLE: &[Step] = &[
     ("new release", steps::new_release),
     ("rollback", steps::rollback),
     ("standby copies", steps::standby_copies),
+    ("outsider", steps::outsider),
     ("power cut", steps::power_cut),
     ("power returns", steps::power_returns),
     ("backup", steps::backup),

@@ -10,8 +10,8 @@ use integration::s3::S3;
 use integration::{managers, protection};
 
 use super::expected::Expected;
-use super::orders;
 use super::tour::Tour;
+use super::{orders, outsider};
 
 const VOLUMES: [&str; 3] = ["shop_pgdata", "shop_uploads", "shop_static"];
 /// Limit: the images reach a new standby one at a time, and a critical alert begins if that takes a minute.
@@ -73,6 +73,26 @@ pub(super) fn standby_copies(tour: &mut Tour<'_>) -> Result<Expected> {
         passing_alerts: vec![LATE_IMAGES.to_owned()],
         ..Expected::default()
     })
+}
+
+/// Someone outside the cluster scans the hosts and reads the wire, while orders, their copies and a secret cross it.
+pub(super) fn outsider(tour: &mut Tour<'_>) -> Result<Expected> {
+    const SECRET: &str = "a-marked-secret";
+    let lab = tour.cluster.lab;
+    let capture = lab.capture_between_hosts()?;
+    tour.docker(&format!(
+        "compose run --rm --no-deps -e SECRET={SECRET} web true"
+    ))?;
+    tour.wait_for_orders()?;
+    wait_for_copies(tour)?;
+    // A header of each order, and the path of its upload in its row.
+    for marker in ["name=\"design\"", "designs/", SECRET] {
+        let count = capture.count(marker)?;
+        ensure!(count == 0, "{marker} is on the wire {count} times");
+    }
+    drop(capture);
+    lab.hosts().iter().try_for_each(outsider::scan)?;
+    Ok(Expected::default())
 }
 
 /// The host of the database loses its power, and with it its manager and all unsynced writes.
