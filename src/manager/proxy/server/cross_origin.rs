@@ -5,9 +5,9 @@
 //! | --- | --- |
 //! | cross-origin according to `Sec-Fetch-Site` | everywhere |
 //! | cross-origin according to an older browser's `Origin` | on unencrypted TCP |
-//! | with a DNS name in `Host` (DNS rebinding) | on loopback |
+//! | with a DNS name in `Host` (DNS rebinding) | on unencrypted TCP |
 //!
-//! Other clients send neither of the first two headers, and address loopback by IP or as `localhost`.
+//! Other clients send neither of the first two headers, and must address a manager by IP or as `localhost`.
 //!
 //! **Invariant**: only the request's headers are checked, and nothing awaits.
 
@@ -61,7 +61,7 @@ impl<'a> Sender<'a> {
     /// Rejects the request if a cross-origin page may have sent it.
     pub(crate) fn check(&self, transport: Transport) -> Result<(), ApiError> {
         let is_plain = matches!(transport, Transport::Loopback | Transport::Tcp);
-        if transport == Transport::Loopback && !is_safe_host(self.host) {
+        if is_plain && !is_safe_host(self.host) {
             return Err(ApiError::forbidden(format!(
                 "`{}` is rejected as a host name to prevent DNS rebinding: use an IP address or localhost, as in \
                  tcp://127.0.0.1:2375",
@@ -155,10 +155,10 @@ mod tests {
         check("localhost:2375", "null", PAGE);
         let far = |refused| {
             let origin = "http://evil.example";
-            super::tests::check(Transport::Tcp, "m1:2375", origin, "", refused);
+            super::tests::check(Transport::Tcp, "10.0.0.1:2375", origin, "", refused);
         };
         far(PAGE);
-        super::tests::check(Transport::Tcp, "m1:2375", "", "", "");
+        super::tests::check(Transport::Tcp, "10.0.0.1:2375", "", "", "");
         // A dashboard's proxy passes on the browser's headers.
         super::tests::check(Transport::Unix, "docker", "http://10.0.0.5:9000", "", "");
     }
@@ -174,6 +174,8 @@ mod tests {
             "\u{e9}",
         ] {
             check(Transport::Loopback, host, "", "same-origin", name);
+            check(Transport::Tcp, host, "", "", name);
+            check(Transport::Tls, host, "", "", "");
             check(Transport::Unix, host, "", "", "");
         }
     }
@@ -193,6 +195,7 @@ mod tests {
             "",
         ] {
             check(Transport::Loopback, host, "", "", "");
+            check(Transport::Tcp, host, "", "", "");
             check(Transport::Unix, host, "", "", "");
         }
     }
