@@ -43,7 +43,6 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("node-ingress", |from| &from.node_ingress),
     ("ingress-health-port", |from| &from.ingress_health_port),
     ("encryption", |from| &from.encryption),
-    ("unlisted-users", |from| &from.unlisted_users),
     ("key-rotation", |from| &from.key_rotation),
     ("disk-check-interval", |from| &from.disk_check_interval),
     ("disk-limit", |from| &from.disk_limit),

@@ -153,10 +153,6 @@ pub struct Settings {
     #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text")]
     pub encryption: Option<String>,
-    /// Access for accounts on a manager's host that are not in `flotilla user ls`: `admin` or `refuse` [default: admin]
-    #[arg(long, value_name = "MODE")]
-    #[serde(deserialize_with = "text")]
-    pub unlisted_users: Option<String>,
     /// Interval at which the nodes' WireGuard keys are rotated [default: 24h]
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]

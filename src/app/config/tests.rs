@@ -148,7 +148,6 @@ fn every_flag_is_a_variable_and_a_key() {
             "node-ingress" => "zone==a",
             "ingress-health-port" => "4800",
             "encryption" => "on",
-            "unlisted-users" => "refuse",
             "update-order" => "start-first",
             "deploy-keys" => "apply",
             "keep-revisions" => "3",

@@ -56,6 +56,7 @@ struct Add {
 
 const EXAMPLES: &str = "\
 The account must be able to open the manager's socket: with the package, add it to the group flotilla.
+Once there is a user, all other accounts but root are refused. The account that adds the first user becomes an admin.
 
 Examples:
   Let alice deploy with `docker -H ssh://alice@manager/run/flotilla.sock`:

@@ -1,6 +1,6 @@
 //! The users: accounts on the managers' hosts that have a role.
 //!
-//! **Invariant**: an entry is never deleted, because an account without one may be an admin.
+//! **Invariant**: an entry is never deleted, because all accounts are admins in a cluster without entries.
 
 use flotilla_model::{ClientName, TeamName, User};
 

@@ -63,7 +63,8 @@ pub struct Policy {
     /// Whether a user has turned encryption off. Up to version 0.4.0 it was off by default.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub declines_encryption: bool,
-    /// Whether the managers' local sockets refuse accounts that are not users, instead of taking them for admins.
+    /// Whether the managers' local sockets refuse unlisted accounts even though there are no users. No setting changes it:
+    /// it keeps a cluster closed that version 0.4.0 has stored so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_unlisted_users: bool,
     /// Whether Compose's new containers start before the old ones stop, unless they have a label for that.

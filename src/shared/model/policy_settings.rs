@@ -29,7 +29,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 39] = [
+pub const KEYS: [&str; 38] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -60,7 +60,6 @@ pub const KEYS: [&str; 39] = [
     "ingress-health-port",
     "encryption",
     "key-rotation",
-    "unlisted-users",
     "disk-check-interval",
     "disk-limit",
     "image-gc",
@@ -193,9 +192,6 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
             policy.encryption = encryption(text)?;
             policy.declines_encryption = !policy.encryption;
         }
-        "unlisted-users" => {
-            policy.refuses_unlisted_users = keyword(text, &[("admin", false), ("refuse", true)])?;
-        }
         "key-rotation" => policy.key_rotation = key_rotation(text)?,
         known if policy.monitoring.set(known, text)? => {}
         _ => return Err(SettingError::UnknownKey(key.to_owned())),
@@ -268,8 +264,6 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
             "off"
         }
         .to_owned(),
-        "unlisted-users" if policy.refuses_unlisted_users => "refuse".to_owned(),
-        "unlisted-users" => "admin".to_owned(),
         "key-rotation" => humantime::format_duration(policy.key_rotation).to_string(),
         "upload-max-size" => Memory(policy.upload_limits.bytes).exact(),
         "upload-max-files" => policy.upload_limits.files.to_string(),
@@ -452,7 +446,6 @@ mod tests {
             ),
             ("ingress-health-port", "81"),
             ("encryption", "OFF"),
-            ("unlisted-users", " Refuse"),
             ("key-rotation", "1h"),
             ("default-network-driver", "overlay"),
         ] {

@@ -9,7 +9,8 @@ use crate::{ClientName, ClientRole, TeamName};
 pub struct User {
     /// The account's name.
     pub name: ClientName,
-    /// The role. A removed user has none, and is refused: without any entry, the account could be an admin.
+    /// The role. A removed user has none, and is refused. The entry stays, because all accounts are admins in a
+    /// cluster without entries.
     pub role: Option<ClientRole>,
     /// The team to whose objects the user is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use flotilla_model::admin_api::{ManagerRole, State};
+use flotilla_model::admin_api::{ManagerRole, State, USERS, User};
 use flotilla_model::parse::{pluralize, read_duration};
 
 use super::host::{Host, check_one_cluster};
@@ -18,7 +18,7 @@ use crate::Environment;
 use crate::command::runtime;
 use crate::health::{Members, lines, name_of};
 use crate::settle::Settle;
-use crate::version;
+use crate::{client, version};
 
 /// A manager that crashes soon after its start is noticed within this time.
 const STABLE: Duration = Duration::from_secs(10);
@@ -66,6 +66,7 @@ impl Upgrade {
             let mut hosts = Host::open_all(&targets, out).await?;
             hosts.retain(|it| it.facts.has_manager());
             let members = check_cluster(&hosts).await?;
+            check_accounts(&hosts).await?;
             hosts.sort_by_key(|it| is_leader(it, &members));
             let step = |host| {
                 Ok(Step {
@@ -208,6 +209,24 @@ async fn check_cluster(hosts: &[Host]) -> Result<Members> {
         pluralize(all, "manager")
     );
     Ok(members)
+}
+
+/// Fails if an upgraded manager would refuse the account that upgrades it.
+async fn check_accounts(hosts: &[Host]) -> Result<()> {
+    for host in hosts.iter().filter(|it| it.facts.get("uid") != "0") {
+        let users: Vec<User> = match host.client_for_any_version().get(USERS).await {
+            // A version without users.
+            Err(client::Error::Refused { status, .. }) if status == 404 => Vec::new(),
+            users => users?,
+        };
+        let account = host.facts.get("user");
+        ensure!(
+            users.is_empty() || users.iter().any(|user| user.name == account),
+            "the upgraded managers would refuse the account {account}, which has no role: run \
+             `flotilla user add {account} --role admin` first"
+        );
+    }
+    Ok(())
 }
 
 fn check_managers(members: &Members) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The rights of the accounts that connect to a manager on its own host, as over ssh.
 //!
-//! **Invariant**: an account that cannot be identified is an admin only while every account is one.
+//! **Invariant**: an account without an entry is an admin only while no account has one.
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Caller, ClientRole, User};
@@ -57,10 +57,39 @@ pub fn caller_of(cluster: &Cluster, account: &Account) -> Result<Caller, ApiErro
             team: team.clone(),
             ..Caller::client(name)
         }),
-        None if !cluster.policy().refuses_unlisted_users => Ok(Caller::local()),
+        None if !are_restricted(cluster) => Ok(Caller::local()),
         Some(_) | None => Err(ApiError::forbidden(format!(
-            "the account {} has no role in this cluster: an admin can give it one with `flotilla user add`",
+            "the account {0} has no role in this cluster: an admin, or root on a manager's host, can give it one with \
+             `flotilla user add {0} --role ROLE`",
             account.name()
+        ))),
+    }
+}
+
+/// Returns the entry that keeps an account an admin when it adds `first`, the cluster's first user. Returns `None` if
+/// it needs no other entry. `account` is its [name](Account::name), or `None` if it is privileged or remote.
+pub fn entry_of_caller(account: Option<&str>, first: &User) -> Result<Option<User>, ApiError> {
+    let Some(account) = account else {
+        return Ok(None);
+    };
+    let Ok(name) = account.parse() else {
+        return Err(ApiError::conflict(format!(
+            "your account ({account}) would lose its access, because its name is not known or not valid for a user: \
+             add the first user as root"
+        )));
+    };
+    let admin = User {
+        name,
+        role: Some(ClientRole::Admin),
+        team: None,
+    };
+    if admin.name != first.name {
+        return Ok(Some(admin));
+    }
+    match first.role == admin.role {
+        true => Ok(None),
+        false => Err(ApiError::conflict(format!(
+            "{account} is your own account, and no other would be an admin: add an admin first, or run this as root"
         ))),
     }
 }
@@ -97,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unlisted_accounts_are_admins_by_default() {
+    fn unlisted_accounts_are_admins_only_until_the_first_user() {
         let mut world = World::new(1);
         let admin = "local admin";
         let ann = |role| Command::SetUser {
@@ -112,10 +141,45 @@ mod tests {
         assert_eq!(role_of_ann(&world), Some(ClientRole::Admin));
         world.apply(ann(Some(ClientRole::Viewer)));
         assert_eq!(role_of_ann(&world), Some(ClientRole::Viewer));
-        assert_eq!(rights(&world), [admin, "ann viewer", admin, admin, "503"]);
+        assert_eq!(rights(&world), [admin, "ann viewer", "403", "403", "503"]);
         world.apply(ann(None));
         assert_eq!(role_of_ann(&world), None);
-        assert_eq!(rights(&world), [admin, "403", admin, admin, "503"]);
+        assert_eq!(rights(&world), [admin, "403", "403", "403", "503"]);
+    }
+
+    #[test]
+    fn the_caller_who_adds_the_first_user_stays_an_admin() {
+        for (account, role, expected) in [
+            (None, ClientRole::Viewer, "none"),
+            (Some("bob"), ClientRole::Viewer, "bob admin"),
+            (Some("bob"), ClientRole::Admin, "bob admin"),
+            (Some("ann"), ClientRole::Admin, "none"),
+            (Some("ann"), ClientRole::Viewer, "409"),
+            (
+                Some(&*Account::Nameless(7).name()),
+                ClientRole::Admin,
+                "409",
+            ),
+            (Some(&*Account::Unknown.name()), ClientRole::Admin, "409"),
+        ] {
+            let first = User {
+                name: "ann".parse().unwrap(),
+                role: Some(role),
+                team: None,
+            };
+            let actual = match entry_of_caller(account, &first) {
+                Ok(Some(entry)) => format!("{} {}", entry.name, entry.role.unwrap()),
+                Ok(None) => "none".to_owned(),
+                Err(error) => error.status.as_str().to_owned(),
+            };
+            assert_eq!(actual, expected, "{account:?} {role}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_that_was_stored_closed_stays_closed_without_users() {
+        let mut world = World::new(1);
+        let admin = "local admin";
         world.apply(Command::SetPolicy(Policy {
             refuses_unlisted_users: true,
             ..Policy::default()

@@ -25,7 +25,7 @@ mod rotation;
 mod routes;
 mod stacks;
 mod teams;
-mod users;
+pub(crate) mod users;
 mod validity;
 mod volume_moves;
 

@@ -1,5 +1,8 @@
 //! One request being handled: its content, its client and its API version.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
 use api_compat::containers::create::check_content_type;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
@@ -35,6 +38,8 @@ pub(crate) struct Peer {
     pub(crate) process: Option<Process>,
     /// The client's account on this machine, unless that is always an admin.
     pub(crate) account: Option<String>,
+    /// The client's and the manager's address of a loopback connection whose account has not been looked up.
+    pub(crate) unidentified: Option<Arc<(SocketAddr, SocketAddr)>>,
 }
 
 impl Peer {
@@ -48,6 +53,7 @@ impl Peer {
             scope: Scope::Cluster,
             process: None,
             account: None,
+            unidentified: None,
         }
     }
 

@@ -4,17 +4,19 @@ use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::Caller;
-use flotilla_planner::access::accounts::{Account, caller_of};
+use flotilla_planner::access::accounts::{Account, are_restricted, caller_of};
 use flotilla_transport::Connection;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use crate::Proxy;
+use crate::forward::exchange::Peer;
 use crate::server::admitted::{ClientStream, Credential};
 use crate::server::raw_hijack::reject_client;
 
@@ -85,13 +87,38 @@ pub(crate) async fn of_uid(uid: io::Result<u32>) -> Account {
     })
 }
 
-/// Returns the account at the other end of a loopback connection. sshd forwards a port as the user who has logged in.
-pub(crate) async fn of_loopback(stream: &TcpStream) -> Account {
-    let uid = async {
-        let client = stream.peer_addr()?;
-        let server = stream.local_addr()?;
-        tokio::task::spawn_blocking(move || owner_of_socket(client, server)).await?
+/// Returns the peer with the account at the other end of its loopback connection, and that account. The lookup takes a
+/// scan of the host's connections, so it is put off while all accounts are admins.
+pub(crate) async fn of_loopback(
+    proxy: &Proxy,
+    stream: &TcpStream,
+    mut peer: Peer,
+) -> (Peer, Account) {
+    let ends = stream
+        .peer_addr()
+        .and_then(|client| Ok((client, stream.local_addr()?)));
+    let account = match ends {
+        Ok(ends) if are_restricted(&proxy.manager.cluster()) => of_connection(ends).await,
+        Ok(ends) => {
+            peer.unidentified = Some(Arc::new(ends));
+            Account::Unknown
+        }
+        Err(error) => of_uid(Err(error)).await,
     };
+    (peer.with_account(&account), account)
+}
+
+/// Returns the peer with its account, if [`of_loopback`] has put the lookup off.
+pub(crate) async fn identified(mut peer: Peer) -> Peer {
+    match peer.unidentified.take() {
+        Some(ends) => peer.with_account(&of_connection(*ends).await),
+        None => peer,
+    }
+}
+
+/// sshd forwards a port as the user who has logged in.
+async fn of_connection((client, server): (SocketAddr, SocketAddr)) -> Account {
+    let uid = async { tokio::task::spawn_blocking(move || owner_of_socket(client, server)).await? };
     of_uid(uid.await).await
 }
 

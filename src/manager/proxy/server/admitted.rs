@@ -37,7 +37,9 @@ impl Credential {
         match self {
             Self::Certificate(serial) => cluster.admits(*serial),
             Self::Account(account, caller) => {
-                caller_of(cluster, account).is_ok_and(|now| now == *caller)
+                // The name changes when the account that adds the first user becomes one too.
+                let now = caller_of(cluster, account);
+                now.is_ok_and(|now| now.role == caller.role && now.team == caller.team)
             }
         }
     }

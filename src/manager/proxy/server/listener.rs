@@ -16,7 +16,6 @@ use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
 use flotilla_model::files::Process;
 use flotilla_model::{Caller, ManagerId};
-use flotilla_planner::access::accounts::are_restricted;
 use flotilla_runtime::fd_budget::{exceeds_client_budget, run_unauthenticated};
 use flotilla_runtime::spawn::{Stopping, spawn_detached};
 use flotilla_transport::{Connection, keep_alive};
@@ -272,13 +271,8 @@ impl Client {
                 };
                 (connection, Peer { caller, ..peer })
             }
-            // Finding the account takes a scan of the host's connections.
-            Self::Tcp(stream, peer)
-                if peer.transport == Transport::Loopback
-                    && are_restricted(&proxy.manager.cluster()) =>
-            {
-                let account = accounts::of_loopback(&stream).await;
-                let peer = peer.with_account(&account);
+            Self::Tcp(stream, peer) if peer.transport == Transport::Loopback => {
+                let (peer, account) = accounts::of_loopback(&proxy, &stream, peer).await;
                 let Some((connection, caller)) = sign_in(&proxy, stream, account, false).await
                 else {
                     return;

@@ -13,6 +13,7 @@ use crate::admin::{self, metrics};
 use crate::failover::{attempt, leader, precondition};
 use crate::forward::exchange::Peer;
 use crate::forward::reply::{self, Reply};
+use crate::server::accounts;
 use crate::{Proxy, dashboard, files};
 
 /// Checks the client's role, handles the request and records it.
@@ -72,12 +73,16 @@ async fn dispatch(proxy: &Arc<Proxy>, mut request: Request<Body>, peer: Peer) ->
         return outcome.map_err(|error| attempt::for_client(error, false));
     }
     admin::check_transport(&request, peer.transport)?;
+    if peer.account.is_some() && admin::users::adds_first(proxy, &request) {
+        return Box::pin(admin::users::add_first(proxy, request, peer)).await;
+    }
     let is_change = !request.method().is_safe();
     let mut is_repeated = false;
     let reply =
         match leader::forward_admin_request(proxy, &mut request, &peer, &mut is_repeated).await {
             Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
             None if leader::is_link_request(&request) => {
+                let peer = accounts::identified(peer).await;
                 dashboard::team::link(proxy, request.into_body(), peer).await?
             }
             None => admin::respond(proxy, request, peer.caller, peer.transport).await,

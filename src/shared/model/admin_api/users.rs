@@ -35,7 +35,7 @@ pub struct User {
     /// The user's team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
-    /// The ways in which accounts can still get more rights. Only the response to a change has them.
+    /// What has changed for other accounts. Only the response that adds the first user has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
