@@ -46,7 +46,7 @@ struct Create {
     #[arg(required = true)]
     name: Option<String>,
 
-    /// Role: admin, operator, viewer, discovery or deployer [default: that of the client's earlier certificates, or admin]
+    /// Role: admin, operator, viewer, discovery or deployer. Required for a new client [default: that of its earlier certificates]
     #[arg(long)]
     role: Option<ClientRole>,
 
@@ -86,7 +86,7 @@ An admin's files grant root access to every node until the certificate expires o
 
 Examples:
   Issue a certificate for a manager that runs with `--listen tcp://0.0.0.0:2376`:
-    flotilla client-cert alice
+    flotilla client-cert alice --role admin
 
   Issue one for a team's pipeline, and one for a reverse proxy:
     flotilla client-cert shop-ci --role deployer --team shop

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::process::Stdio;
 
 use api_compat::extensions::values;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use flotilla_model::admin_api::{DASHBOARD, LINKS, Link, LinkRequest, Role};
 use tempfile::NamedTempFile;
 
@@ -17,13 +17,13 @@ use crate::dashboard_proxy::LocalProxy;
 
 /// The arguments of `flotilla dashboard`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, group = ArgGroup::new("rights").args(["role", "read_only"]))]
 pub struct Dashboard {
-    /// Print a one-time sign-in link for the manager's --dashboard address, valid for 15 minutes
-    #[arg(long)]
+    /// Print a one-time sign-in link for the manager's --dashboard address, valid for 15 minutes. It needs --role
+    #[arg(long, requires = "rights")]
     link: bool,
 
-    /// Role that the link grants: viewer, operator or admin [default: admin]
+    /// Role that the link grants: viewer, operator or admin
     #[arg(long, value_name = "ROLE", requires = "link", value_parser = role)]
     role: Option<Role>,
 
@@ -63,11 +63,8 @@ impl Dashboard {
     }
 
     async fn print_link(&self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
-        let role = self
-            .read_only
-            .then_some(Role::Viewer)
-            .or(self.role)
-            .unwrap_or(Role::Admin);
+        // The only other way to give a role is --read-only.
+        let role = self.role.unwrap_or(Role::Viewer);
         let link: Link = client.post(LINKS, &LinkRequest { role }).await?;
         Ok(writeln!(out, "{}", link.url)?)
     }
@@ -141,7 +138,9 @@ mod tests {
                 .is_ok()
         };
         assert!(parses("--link --role operator"));
+        assert!(parses("--link --read-only"));
         for wrong in [
+            "--link",
             "--read-only",
             "--read-only --no-open",
             "--role viewer --port 1",

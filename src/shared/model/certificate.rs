@@ -69,22 +69,31 @@ impl ClientAccess {
     }
 }
 
-/// The earlier certificates of a client differ, so a new one cannot take its permissions from them.
+/// A new certificate cannot take its permissions from the client's earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the certificates of {0} have different roles or teams: give --role, and --team or --no-team \
-     (`flotilla client-cert ls` shows them)"
-)]
-pub struct AmbiguousRenewal(String);
+pub enum RenewalError {
+    /// The client has none, or they were revoked.
+    #[error(
+        "{0} has no certificate to renew, so the new one needs a role: give --role with admin, operator, viewer, \
+         discovery or deployer"
+    )]
+    NoRole(String),
+    /// They differ.
+    #[error(
+        "the certificates of {0} have different roles or teams: give --role, and --team or --no-team \
+         (`flotilla client-cert ls` shows them)"
+    )]
+    Ambiguous(String),
+}
 
 /// Returns the role and the team of a new certificate. What the request leaves out comes from the client's valid
-/// certificates, or else from its newest. An empty `team` stands for none.
+/// certificates, or else from its newest. A role never comes from revoked ones alone. An empty `team` stands for none.
 pub fn renewed_access(
     all: &[Certificate],
     name: &str,
     (role, team): (Option<ClientRole>, Option<&str>),
     now: Timestamp,
-) -> Result<(ClientRole, Option<String>), AmbiguousRenewal> {
+) -> Result<(ClientRole, Option<String>), RenewalError> {
     let own = || all.iter().filter(|it| it.name == name);
     let is_valid = |it: &&Certificate| it.revoked.is_none() && now < it.expires;
     let mut earlier: Vec<_> = own().filter(is_valid).collect();
@@ -94,9 +103,12 @@ pub fn renewed_access(
         let expired = own().filter(|record| record.revoked.is_none());
         earlier.extend(expired.max_by_key(|record| record.issued));
     }
-    let ambiguous = || AmbiguousRenewal(name.to_owned());
+    let ambiguous = || RenewalError::Ambiguous(name.to_owned());
     let role = match role {
         Some(role) => role,
+        None if earlier.iter().all(|it| it.revoked.is_some()) => {
+            return Err(RenewalError::NoRole(name.to_owned()));
+        }
         None => common(earlier.iter().map(|it| it.role)).ok_or_else(ambiguous)?,
     };
     let team = match team {
@@ -196,7 +208,8 @@ mod tests {
         let requested = (role.map(|it| it.parse().unwrap()), team);
         match renewed_access(&all.collect::<Vec<_>>(), "ci", requested, at(100)) {
             Ok((role, team)) => format!("{role} {}", team.as_deref().unwrap_or("-")),
-            Err(_) => "ambiguous".to_owned(),
+            Err(RenewalError::NoRole(_)) => "no role".to_owned(),
+            Err(RenewalError::Ambiguous(_)) => "ambiguous".to_owned(),
         }
     }
 
@@ -204,7 +217,9 @@ mod tests {
     fn a_renewal_keeps_what_it_does_not_change() {
         let viewer = ("viewer", "shop", true);
         let admin = ("admin", "", true);
-        assert_eq!(renewed(&[], None, None), "admin -");
+        assert_eq!(renewed(&[], None, None), "no role");
+        assert_eq!(renewed(&[], None, Some("shop")), "no role");
+        assert_eq!(renewed(&[], Some("admin"), None), "admin -");
         assert_eq!(renewed(&[viewer], None, None), "viewer shop");
         assert_eq!(renewed(&[viewer], Some("operator"), None), "operator shop");
         assert_eq!(renewed(&[viewer], None, Some("")), "viewer -");
@@ -228,6 +243,8 @@ mod tests {
             .unwrap()
         });
         assert!(renewed_access(&all, "ci", (None, None), at(100)).is_err());
+        let only_revoked = renewed_access(&all[1..], "ci", (None, None), at(100));
+        assert_eq!(only_revoked, Err(RenewalError::NoRole("ci".to_owned())));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub use admin_api::ClientRole;
 pub use backoff::Backoff;
 pub use caller::{Caller, Realm};
 pub use certificate::{
-    AmbiguousRenewal, BadClientName, ClientAccess, ClientCertificate, ClientName, renewed_access,
+    BadClientName, ClientAccess, ClientCertificate, ClientName, RenewalError, renewed_access,
 };
 pub use container_ingress::{AdoptedIngress, ContainerIngress};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};

@@ -84,7 +84,7 @@ fn escaped(text: &str) -> String {
 fn advice(sign_in: SignIn) -> String {
     let command = match sign_in {
         SignIn::Local => "flotilla dashboard",
-        SignIn::Team => "flotilla dashboard --link",
+        SignIn::Team => "flotilla dashboard --link --role ROLE",
     };
     format!("<code>{command}</code> creates a new link.")
 }

@@ -46,7 +46,10 @@ impl<'a> RemoteUser<'a> {
             dir: TempDir::new()?,
         };
         let out = user.dir.path().join(name);
-        let created = cluster.flotilla(&format!("client-cert {name} --out {}", out.display()))?;
+        let created = cluster.flotilla(&format!(
+            "client-cert {name} --role admin --out {}",
+            out.display()
+        ))?;
         let text = created.ok()?;
         let commands: Vec<_> = text
             .lines()
@@ -142,7 +145,10 @@ fn revoked(lab: &Lab) -> Result<()> {
     contains(&flotilla, "CertificateRevoked")?;
     contains(&cluster.flotilla("client-cert ls")?.ok()?, "Revoked")?;
     let dir = alice.dir.path().join("ci");
-    let created = format!("client-cert ci@build-1 --out {}", dir.display());
+    let created = format!(
+        "client-cert ci@build-1 --role admin --out {}",
+        dir.display()
+    );
     cluster.flotilla(&created)?.ok()?;
     ensure!(cluster.flotilla("client-cert revoke ci@build-1")?.ok()? == "ci@build-1");
     let again = cluster.flotilla("client-cert revoke alice")?.error_text()?;
@@ -151,7 +157,10 @@ fn revoked(lab: &Lab) -> Result<()> {
 
 /// Returns the listen address for remote clients, and writes the cluster's `ca.pem` to the directory.
 fn address(cluster: &Cluster, dir: &TempDir) -> Result<String> {
-    let created = cluster.flotilla(&format!("client-cert x --out {}", dir.path().display()))?;
+    let created = cluster.flotilla(&format!(
+        "client-cert x --role admin --out {}",
+        dir.path().display()
+    ))?;
     let created = created.ok()?;
     let address = created.split("host=tcp://").nth(1);
     let address = address.and_then(|rest| rest.split(',').next());
@@ -164,7 +173,10 @@ fn without(lab: &Lab) -> Result<()> {
     let address = address(&cluster, &own)?;
     let response = wire::call(&address, "GET", "/version", b"")?;
     ensure!(response.status == 400, "{response:?}");
-    contains(&response.message()?, "`flotilla client-cert NAME`")?;
+    contains(
+        &response.message()?,
+        "`flotilla client-cert NAME --role ROLE`",
+    )?;
     let nobody = TempDir::new()?;
     let untrusted = TempDir::new()?;
     Authority::new()?.write_client(untrusted.path())?;
@@ -218,7 +230,9 @@ fn own_files(lab: &Lab) -> Result<()> {
         .replace("docker -H", "flotilla node ls -H")
         .replace(" ps", "");
     user.run(&nodes, b"")?.ok()?;
-    let message = cluster.flotilla("client-cert alice")?.error_text()?;
+    let message = cluster
+        .flotilla("client-cert alice --role admin")?
+        .error_text()?;
     contains(&message, "external CA for client certificates (--tls)")?;
     // Renewed files apply to the next connection.
     let other = Authority::new()?;

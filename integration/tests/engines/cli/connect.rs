@@ -85,7 +85,10 @@ fn failover(lab: &Lab) -> Result<()> {
     let dir = TempDir::new()?;
     let files = dir.path().join("alice");
     managers
-        .flotilla(0, &format!("client-cert alice --out {}", files.display()))?
+        .flotilla(
+            0,
+            &format!("client-cert alice --role admin --out {}", files.display()),
+        )?
         .ok()?;
     let first = format!("tcp://{}?tls={}", address(0), files.display());
     let connect = Connect::start(managers.docker(0), &[&first])?;

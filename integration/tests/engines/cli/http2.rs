@@ -87,7 +87,7 @@ fn under_tls(lab: &Lab) -> Result<()> {
     let files = dir.path().join("alice");
     let files = files.display();
     let advice = cluster
-        .flotilla(&format!("client-cert alice --out {files}"))?
+        .flotilla(&format!("client-cert alice --role admin --out {files}"))?
         .ok()?;
     let (_, address) = advice.split_once("tcp://").context("no address")?;
     let address = address.split(',').next().context("no address")?;

@@ -256,7 +256,10 @@ fn lasting_conditions(lab: &Lab) -> Result<()> {
     cluster.ok("swarm init")?;
     flotilla(
         &cluster,
-        &format!("client-cert someone --out {}", dir.path().display()),
+        &format!(
+            "client-cert someone --role admin --out {}",
+            dir.path().display()
+        ),
     )?;
     let create = "service create -d --no-resolve-image --stop-grace-period 0s";
     cluster.ok(&format!(

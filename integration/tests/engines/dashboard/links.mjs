@@ -69,7 +69,7 @@ await run({
   },
 
   async "a link gives its role and no more"() {
-    for (const [flags, ...wanted] of [["--read-only", 403, 403], ["--role operator", 200, 403], ["", 200, 200]]) {
+    for (const [flags, ...wanted] of [["--read-only", 403, 403], ["--role operator", 200, 403], ["--role admin", 200, 200]]) {
       const me = await signIn(flags);
       assert.deepEqual([await post(me, "restart-container"), await post(me, "stop-container")], wanted, flags);
       assert.equal((await me.open("inspect-container?name=nosy")).status(), wanted[1]);
@@ -101,9 +101,9 @@ await run({
 
   async "a sign-in outlives the manager, but not the certificate that made it"() {
     const files = join(tmpdir(), "alice");
-    await lab(`flotilla client-cert alice --out ${files}`);
+    await lab(`flotilla client-cert alice --role admin --out ${files}`);
     const host = `--host=${API}?tls=${files}`;
-    const [guest, alice] = [await signIn(host), await Person.at((await dashboard(["--no-open", host])).link)];
+    const [guest, alice] = [await signIn(`--role admin ${host}`), await Person.at((await dashboard(["--no-open", host])).link)];
     await alice.sees(POOL);
     await lab("kill-manager");
     for (const one of [guest, alice]) await one.sees("out of date");

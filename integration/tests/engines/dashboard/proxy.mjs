@@ -24,7 +24,7 @@ await run({
     assert.equal(await status("proxy", "/", bob("viewer")), 200);
     await assert.rejects(status("other", "/", bob("viewer")));
     await assert.rejects(status(null, "/", bob("viewer")));
-    await assert.rejects(lab("flotilla dashboard --link"), /a proxy signs people in/);
+    await assert.rejects(lab("flotilla dashboard --link --role viewer"), /a proxy signs people in/);
   },
 
   async "the proxy says who may do what"() {

@@ -29,7 +29,10 @@ pub(crate) fn rotation(lab: &Lab) -> Result<()> {
     let follower = (managers.leader()? + 1) % MANAGERS;
     flotilla(
         0,
-        format!("client-cert alice --out {}", at("alice").display()),
+        format!(
+            "client-cert alice --role admin --out {}",
+            at("alice").display()
+        ),
     )?;
     flotilla(0, format!("backup {}", at("stolen").display()))?;
     recovery::restore(&at("stolen"), &at("stolen-data"))?;
@@ -50,7 +53,10 @@ pub(crate) fn rotation(lab: &Lab) -> Result<()> {
     stream.go_on()?;
     drop(stream);
     work.end(&managers)?;
-    flotilla(0, format!("client-cert bob --out {}", at("bob").display()))?;
+    flotilla(
+        0,
+        format!("client-cert bob --role admin --out {}", at("bob").display()),
+    )?;
     for index in ALL {
         connect(index, "alice")?.ok()?;
         wait::until_true("the new certificate", SETTLE_TIMEOUT, || {

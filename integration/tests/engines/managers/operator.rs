@@ -188,7 +188,10 @@ fn until_listed(managers: &Managers<'_>, expected: &[&str]) -> Result<()> {
 /// A client certificate issued by one survivor is accepted by the other.
 fn certify_at_survivor(lab: &Lab, managers: &Managers<'_>, dir: &Path) -> Result<()> {
     managers
-        .flotilla(1, &format!("client-cert alice --out {}", dir.display()))?
+        .flotilla(
+            1,
+            &format!("client-cert alice --role admin --out {}", dir.display()),
+        )?
         .ok()?;
     let docker = Docker::new(&format!("tcp://{}", address(lab.host(2))))?;
     let mut command = docker.command()?;

@@ -164,7 +164,7 @@ const OPERATIONS: Rules = &[
     ("create pool", Means("create other")),
     (
         "flotilla connect",
-        After("flotilla client-cert alice --force"),
+        After("flotilla client-cert alice --role admin --force"),
     ),
     ("tcp://10.0.0.1", Means("tcp://127.0.0.1")),
     ("flotilla connect", Serves("docker context use")),

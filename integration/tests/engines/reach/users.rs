@@ -16,6 +16,8 @@ const PROGRAM: &str = "/run/lab/host/flotilla";
 const DIRECTORY: &str = "/run/users";
 /// The user and group ID of the account `guest`. Its group stands for the package's group `flotilla`.
 const GUEST: u32 = 22002;
+/// The user ID of an account that never gets a role.
+const NOBODY: u32 = 65534;
 
 /// A manager that runs inside a host, and so knows its accounts.
 struct Manager<'a>(&'a Host);
@@ -73,7 +75,7 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
     let on_host = |endpoint: &str, line: &str| format!("ssh {login} docker -H {endpoint} {line}");
     let node_socket = format!("unix://{DIRECTORY}/f-{}.sock", host.name());
 
-    // An account without an entry is an admin.
+    // Until there is a user, every account is an admin.
     run("docker create --name of-admin --privileged busybox")?.ok()?;
     run(&on_host(&node_socket, "ps"))?.ok()?;
     let files = tempfile::tempdir()?;
@@ -83,7 +85,7 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
         files.path().display()
     );
     let link = run(&format!(
-        "{} dashboard --link",
+        "{} dashboard --link --role admin",
         flotilla::binary()?.display()
     ))?
     .ok()?;
@@ -103,6 +105,35 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
     contains(&run(&page)?.ok()?, "of-admin")?;
 
     manager.ok("team create shop --allow image:busybox --default-memory 32m")?;
+    // The account that adds the first user stays an admin, and all others are refused.
+    let as_account = |uid: u32, endpoint: &str, line: &str| {
+        host.shell(&format!(
+            "DOCKER_HOST={endpoint} setpriv --reuid {uid} --regid {GUEST} --clear-groups {PROGRAM} {line} 2>&1 || true"
+        ))
+    };
+    let (socket, loopback) = (
+        format!("unix://{DIRECTORY}/f.sock"),
+        "tcp://127.0.0.1:12375",
+    );
+    contains(&as_account(NOBODY, &socket, "node ls")?, "Ready")?;
+    contains(
+        &as_account(GUEST, &socket, "user add guest --role viewer")?,
+        "your own account",
+    )?;
+    contains(
+        &as_account(GUEST, &socket, "user add ann --role viewer --team none")?,
+        "No such team",
+    )?;
+    contains(&as_account(NOBODY, loopback, "node ls")?, "Ready")?;
+    let added = as_account(GUEST, loopback, "user add ann --role viewer")?;
+    contains(&added, "your account guest was added as an admin")?;
+    contains(&added, "ann (role viewer)")?;
+    for endpoint in [&*socket, loopback] {
+        contains(&as_account(GUEST, endpoint, "user ls")?, "ann")?;
+        contains(&as_account(NOBODY, endpoint, "node ls")?, "has no role")?;
+    }
+    contains(&manager.ok("audit")?, "guest Role=admin")?;
+
     manager.ok("user add guest --role deployer --team shop")?;
     run("docker run -d --name web --stop-timeout 0 busybox sleep 600; docker exec web true")?
         .ok()?;

@@ -2,7 +2,7 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{ClientCertificateRequest, SignedCertificate};
-use flotilla_model::{BadClientName, Caller, ClientAccess, renewed_access};
+use flotilla_model::{BadClientName, Caller, ClientAccess, RenewalError, renewed_access};
 use flotilla_runtime::clock;
 
 use super::requests::read_json;
@@ -30,8 +30,12 @@ pub(super) async fn sign(proxy: &Proxy, body: &[u8], caller: Caller) -> Outcome 
         .map(|it| render(it))
         .collect();
     let requested = (request.role, request.team.as_deref());
-    let (role, team) = renewed_access(&all, &request.name, requested, clock::now())
-        .map_err(|error| ApiError::conflict(error.to_string()))?;
+    let (role, team) = renewed_access(&all, &request.name, requested, clock::now()).map_err(
+        |error| match error {
+            RenewalError::NoRole(_) => ApiError::bad_parameter(error.to_string()),
+            RenewalError::Ambiguous(_) => ApiError::conflict(error.to_string()),
+        },
+    )?;
     let team = team_for_role(proxy, role, team.as_deref())?;
     let access = ClientAccess {
         role,

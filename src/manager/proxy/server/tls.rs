@@ -52,7 +52,7 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
         }
         if first[0] != HANDSHAKE {
             let error = ApiError::bad_parameter(
-                "this port requires TLS with a client certificate: run `flotilla client-cert NAME` on the manager's \
+                "this port requires TLS with a client certificate: run `flotilla client-cert NAME --role ROLE` on the manager's \
                  host to create one",
             );
             raw_hijack::reject_client(stream, &error, &proxy.identity()).await;
@@ -152,11 +152,11 @@ fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<Strin
     is_soon.then(|| {
         let day = expires.strftime("%Y-%m-%d");
         // The client may have other certificates, with other roles.
-        let role = (!access.role.is_admin()).then(|| format!(" --role {}", access.role));
+        let role = access.role;
         let team = access.team.as_ref().map(|team| format!(" --team {team}"));
-        let options: String = role.into_iter().chain(team).collect();
+        let team = team.unwrap_or_default();
         format!(
-            "WARNING: your certificate expires on {day}: `flotilla client-cert {name}{options} --force` renews it"
+            "WARNING: your certificate expires on {day}: `flotilla client-cert {name} --role {role}{team} --force` renews it"
         )
     })
 }

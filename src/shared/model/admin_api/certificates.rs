@@ -17,7 +17,8 @@ pub struct ClientCertificateRequest {
     /// The validity in days, from 1 to 3650. Defaults to 365.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<u32>,
-    /// The client's role. Defaults to that of the earlier certificates with this name, or to `admin` for a new name.
+    /// The client's role. Required, unless the client has earlier certificates that are not revoked: then it defaults to
+    /// theirs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<ClientRole>,
     /// The team to whose objects the client is limited. A deployer needs one, and an admin has none. Defaults to that

@@ -567,6 +567,7 @@ fn access(api: &mut Api) {
     )
     .body::<ClientCertificateRequest>()
     .json::<SignedCertificate>(200, "The new certificate.")
+    .error(400, "The request has no role, and renews no certificate.")
     .error(409, "The manager uses an external CA (`--tls`), or the earlier certificates with this name differ.");
     api.operation(
         "delete",

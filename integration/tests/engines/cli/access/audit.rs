@@ -176,9 +176,9 @@ fn cascade(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 1)?;
     let issue =
         |by: &User, options| User::issued_by(|line| by.run(&format!("flotilla {line}")), options);
-    let alice = User::of(&cluster, "alice")?;
-    let bob = issue(&alice, "bob")?;
-    let carol = issue(&bob, "carol")?;
+    let alice = User::of(&cluster, "alice --role admin")?;
+    let bob = issue(&alice, "bob --role admin")?;
+    let carol = issue(&bob, "carol --role admin")?;
     let viewer = issue(&carol, "vera --role viewer")?;
     bob.fails("flotilla client-cert revoke alice", "your own certificate")?;
     bob.prints("flotilla client-cert revoke --keep-issued alice", "alice")?;
@@ -189,6 +189,13 @@ fn cascade(lab: &Lab) -> Result<()> {
         "vera (issued by carol)",
     )?;
     viewer.fails("docker ps", "revoked certificate")?;
+    for name in ["new", "alice"] {
+        bob.fails(
+            &format!("flotilla client-cert {name} --out {name}"),
+            "needs a role",
+        )?;
+    }
+    bob.fails("flotilla dashboard --link", "--role")?;
     bob.fails("flotilla client-cert a --role deployer", "needs a team")?;
     bob.fails(
         "flotilla client-cert a --role viewer --team none",

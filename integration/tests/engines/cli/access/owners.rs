@@ -177,7 +177,7 @@ fn projects(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 2)?;
     let shop = User::deployer(&cluster, "shop", SMALL)?;
     let blog = User::deployer(&cluster, "blog", SMALL)?;
-    let admin = User::of(&cluster, "admin")?;
+    let admin = User::of(&cluster, "admin --role admin")?;
     for user in [&shop, &blog, &admin] {
         user.write("compose.yaml", PROJECT)?;
     }
@@ -288,7 +288,7 @@ fn projects(lab: &Lab) -> Result<()> {
 fn deploys(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 1)?;
     let shop = User::deployer(&cluster, "shop", SMALL)?;
-    let admin = User::of(&cluster, "admin")?;
+    let admin = User::of(&cluster, "admin --role admin")?;
     for user in [&shop, &admin] {
         user.write("compose.yaml", PROJECT)?;
     }
@@ -466,7 +466,7 @@ fn restore(lab: &Lab) -> Result<()> {
     let cluster = cluster(lab, 1)?;
     let shop = User::deployer(&cluster, "shop", SMALL)?;
     let blog = User::deployer(&cluster, "blog", SMALL)?;
-    let admin = User::of(&cluster, "admin")?;
+    let admin = User::of(&cluster, "admin --role admin")?;
     admin.write("password", "secret")?;
     shop.ok("docker run --rm -v data:/v busybox sh -c 'echo orders >/v/file'")?;
     admin.ok(&format!(

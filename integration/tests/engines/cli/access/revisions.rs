@@ -95,7 +95,7 @@ fn uploads(lab: &Lab) -> Result<()> {
 fn migration_output(lab: &Lab) -> Result<()> {
     const INSPECT: &str = "docker service inspect -f {{.UpdateStatus.Message}} web";
     let cluster = cluster(lab, 1)?;
-    let admin = User::of(&cluster, "admin")?;
+    let admin = User::of(&cluster, "admin --role admin")?;
     let discovery = User::of(&cluster, "traefik --role discovery")?;
     admin.ok(
         "docker service create -q --name web --update-monitor 1s --stop-signal SIGKILL busybox sleep 600

@@ -53,11 +53,11 @@ fn viewers(lab: &Lab) -> Result<()> {
             "flotilla audit",
             "flotilla backup a",
             "flotilla settings strategy=binpack",
-            "flotilla dashboard --link",
+            "flotilla dashboard --link --role admin",
         ] {
             user.fails(
                 line,
-                if line.ends_with("--link") {
+                if line.contains("--link") {
                     "your own role"
                 } else {
                     "is not allowed for the role"

@@ -326,7 +326,7 @@ fn images(lab: &Lab) -> Result<()> {
     let image = format!("{address}/app:1");
     let login = format!("login -u {USER} -p {PASSWORD} {address}");
     let publish = |version: &str| {
-        let own = User::of(&cluster, "publisher")?;
+        let own = User::of(&cluster, "publisher --role admin")?;
         let engine = format!(
             "DOCKER_TLS_VERIFY= DOCKER_CERT_PATH= docker -H {}",
             lab.host(2).endpoint()
