@@ -124,7 +124,7 @@ pub fn check_container(
     if let Some(all) = body.get_mut("Labels").and_then(Value::as_object_mut) {
         all.retain(|name, _| !labels::is_hidden(name));
     }
-    let checked = check_name(team, &placement.name).and_then(|()| {
+    let checked = check_name(view.cluster, team, &placement.name).and_then(|()| {
         // The quota would count it instead of the limit, which the team could then raise freely.
         if source == Source::Client && int(&body["HostConfig"]["MemoryReservation"]) > 0 {
             let remedy = "recreate the container without --memory-reservation";

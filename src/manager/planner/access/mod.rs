@@ -60,7 +60,7 @@ use std::fmt::Display;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Grant, Team};
 
-pub use names::check_name;
+pub use names::{check_name, may_be_id_prefix};
 pub use references::{check_inherited_labels, check_references, with_current_rules};
 
 /// Returns the refusal of something that no grant allows.

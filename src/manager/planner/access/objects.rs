@@ -4,6 +4,7 @@ use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use flotilla_model::{Grant, Team};
+use flotilla_state::Cluster;
 use serde_json::Value;
 
 use super::schema::{self, items, members, one_of, text};
@@ -35,7 +36,7 @@ pub fn exec(team: &Team, body: &[u8]) -> Result<Value, ApiError> {
 /// Returns the body of a network create.
 pub fn network(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiError> {
     let network = schema::read(team, body, shapes::NETWORK)?;
-    check_name(team, text(&network["Name"]))?;
+    check_name(view.cluster, team, text(&network["Name"]))?;
     references::check_project_label(view, team, &network)?;
     one_of(team, ("", &network), "Driver", &NETWORK_DRIVERS)?;
     one_of(team, ("IPAM.", &network["IPAM"]), "Driver", &IPAM_DRIVERS)?;
@@ -111,7 +112,7 @@ pub fn login(team: &Team, body: &[u8]) -> Result<Value, ApiError> {
 }
 
 /// Checks the body of a new secret or config. No engine gets it.
-pub fn check_file(team: &Team, kind: Kind, body: &[u8]) -> Result<(), ApiError> {
+pub fn check_file(cluster: &Cluster, team: &Team, kind: Kind, body: &[u8]) -> Result<(), ApiError> {
     let spec = FileSpec::parse(kind, &String::from_utf8_lossy(body))?;
-    check_name(team, &spec.name)
+    check_name(cluster, team, &spec.name)
 }

@@ -53,7 +53,7 @@ pub fn validate(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiE
         }
     })?;
     let spec = ServiceSpec::parse(&text)?;
-    check_name(team, &spec.name)?;
+    check_name(view.cluster, team, &spec.name)?;
     // An earlier release may have left a stack with several owners, whose services can still be updated.
     let before = view.cluster.service_named(&spec.name);
     if before

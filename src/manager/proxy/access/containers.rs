@@ -39,7 +39,7 @@ pub(super) async fn create(
     if builder::is_for_buildx(exchange.query()?.text("name")) {
         return Err(builder::missing(team));
     }
-    check_new_name(team, exchange)?;
+    check_new_name(proxy, team, exchange)?;
     let source = match crate::files::report(exchange.headers())? {
         Some(_) => Source::ClientWithFiles,
         None => Source::Client,
@@ -87,7 +87,7 @@ pub(super) async fn existing(
                 "use its replacement, or copy its files",
             ))
         }
-        Operation::ContainerRename => check_new_name(team, exchange),
+        Operation::ContainerRename => check_new_name(proxy, team, exchange),
         Operation::ContainerUpdate => {
             validate_body(exchange, |body| container::validate_update(team, body)).await
         }
@@ -203,10 +203,14 @@ pub(crate) async fn check_hijack(
     }
 }
 
-fn check_new_name(team: &Team, exchange: &Exchange) -> Result<(), ApiError> {
+fn check_new_name(proxy: &Proxy, team: &Team, exchange: &Exchange) -> Result<(), ApiError> {
     let query = exchange.query()?;
     let name = query.text("name");
-    check_name(team, name.strip_prefix('/').unwrap_or(name))
+    check_name(
+        &proxy.manager.cluster(),
+        team,
+        name.strip_prefix('/').unwrap_or(name),
+    )
 }
 
 /// Fails if the engine would run one of the container's programs on the host to unpack the archive (CVE-2026-41567).

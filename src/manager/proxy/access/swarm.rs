@@ -139,7 +139,7 @@ pub(super) async fn file(
     };
     if matches!(operation, O::SecretCreate | O::ConfigCreate) {
         let body = exchange.read_body().await?;
-        objects::check_file(team, kind, &body)?;
+        objects::check_file(&proxy.manager.cluster(), team, kind, &body)?;
         set_body(exchange, body);
     } else {
         exchange.route.name =

@@ -172,7 +172,12 @@ impl Validation<'_> {
         ] {
             for text in specs.iter().map(ToString::to_string) {
                 if let Some(team) = &team {
-                    objects::check_file(team, kind, text.as_bytes())?;
+                    objects::check_file(
+                        &self.proxy.manager.cluster(),
+                        team,
+                        kind,
+                        text.as_bytes(),
+                    )?;
                 }
                 all.push((kind, FileSpec::parse(kind, &text)?));
             }

@@ -131,7 +131,7 @@ pub fn check_volume(view: &View<'_>, team: &Team, name: &str) -> Result<(), ApiE
     if !name.contains('/') && !name.starts_with("flotilla") && owns_volume(view, &team.name, name) {
         return Ok(());
     }
-    check_name(team, name)?;
+    check_name(view.cluster, team, name)?;
     if view.cluster.owner_of(&Object::Volume(name.to_owned())) == Some(&team.name) {
         check_uncontested(view, name).map_err(|error| ApiError::conflict(error.to_string()))?;
     }

@@ -9,6 +9,7 @@ use api_compat::protocol::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::{NodeId, Service, ServiceId, Slot, Task, Team, TeamName};
+use flotilla_planner::access::may_be_id_prefix;
 use flotilla_planner::access::ownership;
 use flotilla_planner::view::{View, services};
 use http::StatusCode;
@@ -113,7 +114,17 @@ pub(crate) fn find_service<'a>(
 ) -> Result<&'a Arc<Service>, ApiError> {
     let cluster = view.cluster;
     let by_id = reference.parse().ok().and_then(|id| cluster.service(id));
-    if let Some(exact) = by_id.or_else(|| cluster.service_named(reference)) {
+    let is_captured = |named: &&Arc<Service>| {
+        let has_prefix = |other: &Arc<Service>| other.id.to_string().starts_with(reference);
+        // Only a team's name is not trusted, which spares the others a scan.
+        named.team.is_some() && may_be_id_prefix(reference) && cluster.services().any(has_prefix)
+    };
+    let by_name = || {
+        cluster
+            .service_named(reference)
+            .filter(|named| !is_captured(named))
+    };
+    if let Some(exact) = by_id.or_else(by_name) {
         return Ok(exact);
     }
     let all: Vec<_> = cluster.services().collect();

@@ -1,8 +1,10 @@
-//! Resolves a reference as an ID, a name or an ID prefix, in that order.
+//! Resolves a reference as an ID, a name or an ID prefix, in that order. A name that looks like another object's short
+//! ID is ambiguous, because the two may have different owners.
 //!
 //! **Invariant**: an ID or name matches at most one object, so no object hides another.
 
 use api_compat::protocol::error::ApiError;
+use flotilla_planner::access::may_be_id_prefix;
 
 /// An object that can be looked up.
 pub(super) trait Named {
@@ -21,11 +23,12 @@ pub(super) fn find<T: Named>(
     if let Some(exact) = all.clone().find(|one| one.id() == reference) {
         return Ok(exact);
     }
-    let named: Vec<_> = all.clone().filter(|one| one.name() == reference).collect();
-    let found = match named.is_empty() && !reference.is_empty() {
-        true => all.filter(|one| one.id().starts_with(reference)).collect(),
-        false => named,
-    };
+    let is_named = |one: &T| one.name() == reference;
+    let has_prefix = |one: &T| !reference.is_empty() && one.id().starts_with(reference);
+    let counts_prefixes = may_be_id_prefix(reference) || !all.clone().any(|one| is_named(&one));
+    let found: Vec<_> = all
+        .filter(|one| is_named(one) || (counts_prefixes && has_prefix(one)))
+        .collect();
     let count = found.len();
     let mut found = found.into_iter();
     match (found.next(), count) {
@@ -63,6 +66,8 @@ mod tests {
             Object("xyz", "ab"),
             Object("q1", "twin"),
             Object("q2", "twin"),
+            Object("k7m2p9w4r1t5zzz", "db"),
+            Object("n", "k7m2p9w4r1t5"),
         ];
         let check = |reference: &str, expected: &str| {
             let found = find("service", reference, all.iter().cloned());
@@ -76,6 +81,11 @@ mod tests {
         check("abd", "abd");
         check("q", "service q is ambiguous (2 matches found)");
         check("twin", "service twin is ambiguous (2 matches found)");
+        check(
+            "k7m2p9w4r1t5",
+            "service k7m2p9w4r1t5 is ambiguous (2 matches found)",
+        );
+        check("k7m2p9w4r1t5z", "k7m2p9w4r1t5zzz");
         check("none", "service none not found");
         check("", "service  not found");
     }
