@@ -4,6 +4,7 @@ pub mod error;
 pub mod error_text;
 pub mod filters;
 pub mod headers;
+pub mod hidden;
 pub mod lines;
 pub mod older_client;
 pub mod query;

@@ -59,6 +59,22 @@ impl Line {
         }
     }
 
+    /// Like [`Self::read`], for a log that was requested without details.
+    pub fn read_plain(stream: Stream, mut bytes: Vec<u8>) -> Self {
+        if let Some(at) = bytes.iter().position(|byte| *byte == b' ') {
+            bytes.insert(at, b' ');
+        }
+        Self::read(stream, bytes)
+    }
+
+    /// Returns the line without the engine's details, which may be environment variables.
+    #[must_use]
+    pub fn without_details(self) -> Self {
+        let (time, _, text) = parts(&self.bytes);
+        let bytes = [time, b"  ", text].concat();
+        Self { bytes, ..self }
+    }
+
     /// Creates a line with a message from the cluster.
     pub fn notice(at: Timestamp, text: &str) -> Self {
         let time = crate::go::timestamp::rfc3339_nano(at);

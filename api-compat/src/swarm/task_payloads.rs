@@ -74,10 +74,8 @@ fn expanded(
     let text = std::str::from_utf8(data).map_err(|_| "invalid UTF-8".to_owned());
     let expanded = text.and_then(|text| {
         let expanded = context.expand_payload(text, available);
-        expanded.map_err(|error| match file.is_secret {
-            true => format!("its template is not valid at {}", error.place()),
-            false => error.to_string(),
-        })
+        // The error may quote the template or a variable, and viewers see it.
+        expanded.map_err(|error| format!("its template is not valid at {}", error.place()))
     });
     match expanded {
         Ok(expanded) => Ok(expanded.text.into_bytes()),
@@ -145,7 +143,10 @@ mod tests {
             "",
             "failed to expand templated secret key: its template is not valid at line 2",
         );
-        let actual = render("", "{{secret \"x\"}}").expect_err("refused");
-        assert!(actual.contains("secret target x not found"), "{actual}");
+        check(
+            "",
+            "{{secret \"hunter2\"}}",
+            "failed to expand templated config conf: its template is not valid at line 1",
+        );
     }
 }

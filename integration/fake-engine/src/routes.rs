@@ -120,7 +120,11 @@ impl Engine {
             ["containers", id, "json"] if get => json(200, self.inspect(id)?),
             ["containers", id, "stats"] if get => json(200, self.stats(id)?),
             ["containers", id, "logs"] if get => {
-                text(200, "application/vnd.docker.raw-stream", self.log(id)?)
+                let log = match request.query.contains("details=1") {
+                    true => self.log(id)?,
+                    false => self.log(id)?.replacen("  ", " ", 1),
+                };
+                text(200, "application/vnd.docker.raw-stream", log)
             }
             ["containers", id, "changes"] if get => {
                 self.inspect(id)?;

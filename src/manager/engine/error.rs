@@ -3,6 +3,7 @@
 use std::io;
 
 use api_compat::protocol::error_text::ErrorText;
+use api_compat::protocol::hidden::without_values;
 use flotilla_model::NodeName;
 use http::StatusCode;
 
@@ -25,8 +26,9 @@ pub enum Error {
         /// The age of its last response, as in `last seen 41s ago`.
         last_seen: String,
     },
-    /// The engine returned an error. Its message reaches the user unchanged.
-    #[error("{message}")]
+    /// The engine returned an error. The requesting client gets `message` unchanged, but the displayed form is stored and
+    /// logged.
+    #[error("{}", without_values(message))]
     Refused {
         /// The engine's node.
         node: NodeName,

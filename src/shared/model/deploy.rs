@@ -107,6 +107,7 @@ pub struct FailedDeploy {
     /// The service.
     pub service: ComposeService,
     /// The cause, with the last log lines of the container that failed.
+    #[serde(deserialize_with = "crate::stored_error::read")]
     pub reason: String,
     /// The successors.
     pub successors: Vec<ContainerId>,

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use api_compat::protocol::hidden::without_values;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +89,7 @@ pub struct Entry {
     /// The event: "web moved from alpha to beta".
     pub what: String,
     /// The reason, such as "alpha was lost". Empty if it is unknown or a user requested the change.
+    #[serde(deserialize_with = "crate::stored_error::read")]
     pub why: String,
     /// The objects whose pages show this entry.
     pub subjects: Vec<Subject>,
@@ -108,7 +110,7 @@ impl Entry {
     /// Sets the reason.
     #[must_use]
     pub fn because(mut self, why: &str) -> Self {
-        self.why = shortened(why);
+        self.why = shortened(&without_values(why));
         self
     }
 

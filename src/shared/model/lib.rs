@@ -44,6 +44,7 @@ mod sealed;
 mod service;
 mod service_file;
 mod socket;
+mod stored_error;
 mod tag;
 mod team;
 mod user;

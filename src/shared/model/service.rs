@@ -227,6 +227,7 @@ pub struct Update {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
     /// The status message.
+    #[serde(deserialize_with = "crate::stored_error::read")]
     pub message: String,
     /// The number of slots whose tasks had to be replaced.
     #[serde(default)]
@@ -279,7 +280,11 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ran_at: Option<Timestamp>,
     /// The error message.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "crate::stored_error::read_optional"
+    )]
     pub error: Option<String>,
     /// The exit code of its container.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::protocol::hidden::without_values;
 use bytes::Bytes;
 use flotilla_engine::{Host, Removal, StartOutcome};
 use flotilla_model::inventory::{AgentId, RunState};
@@ -309,7 +310,9 @@ impl Agents {
         // The engine may have carried out an earlier create just now.
         match created.status.is_success() || created.status == StatusCode::CONFLICT {
             true => Ok(name),
-            false => Err(Error::Conflict(created.message())),
+            false => Err(Error::Conflict(
+                without_values(&created.message()).into_owned(),
+            )),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use api_compat::extensions::labels;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::{ContainerId, NodeId, RequestId};
+use flotilla_planner::access::redaction::redact_error;
 use flotilla_planner::deploys;
 use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::CreateInput;
@@ -218,7 +219,7 @@ impl<'a> CreateAttempts<'a> {
                 .place(self.input, &self.failed_nodes)
                 .is_ok()
             {
-                let reason = failure_reason(&outcome);
+                let reason = redact_error(&failure_reason(&outcome), self.input.body);
                 tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
                 self.earlier_error = outcome.err();
                 return Ok(None);

@@ -13,6 +13,7 @@ use api_compat::extensions::{dns_names, ingress, internal_objects, labels};
 use api_compat::json::view::View as Json;
 use api_compat::networks::overlay::{pin_mac_addresses, static_addresses};
 use api_compat::protocol::error_text::ErrorText;
+use api_compat::protocol::hidden::without_values;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Image;
@@ -323,11 +324,11 @@ pub(crate) fn is_name_taken(outcome: &Result<EngineReply, Error>) -> bool {
     })
 }
 
-/// Returns the error message of a failed create.
+/// Returns the error message of a failed create, for a record or the log.
 pub(crate) fn failure_reason(outcome: &Result<EngineReply, Error>) -> String {
     match outcome {
-        Ok(reply) => reply.message(),
-        Err(error) => error.to_string(),
+        Ok(reply) => without_values(&reply.message()).into_owned(),
+        Err(error) => without_values(&error.to_string()).into_owned(),
     }
 }
 

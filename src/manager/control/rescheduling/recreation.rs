@@ -13,6 +13,7 @@ use api_compat::extensions::policies::Policies;
 use api_compat::json::view::Malformed;
 use api_compat::networks::members as network_members;
 use api_compat::protocol::filters::Filters;
+use api_compat::protocol::hidden::without_values;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineReply, Host, StartOutcome};
 use flotilla_model::inventory::{Container, RunState, tag_name};
@@ -541,6 +542,9 @@ impl Rescheduler {
 
 /// Returns the error for a create or start that failed or was refused.
 fn failure(placement: &Placement, outcome: Result<EngineReply, Error>) -> JobError {
-    let error = outcome.map_or_else(|error| error, |reply| Error::Conflict(reply.message()));
+    let error = outcome.map_or_else(
+        |error| error,
+        |reply| Error::Conflict(without_values(&reply.message()).into_owned()),
+    );
     JobError::container(&placement.name, error)
 }

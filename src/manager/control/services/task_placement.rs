@@ -18,6 +18,7 @@ use api_compat::ApiVersion;
 use api_compat::protocol::query::Query;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{BlobId, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
+use flotilla_planner::access::redaction::redact_error;
 use flotilla_planner::reconcile::failed_task;
 use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting, placement_delay};
 use flotilla_runtime::clock;
@@ -282,6 +283,8 @@ impl Services {
         state: TaskState,
         why: String,
     ) -> Result<(), Error> {
+        let cluster = term.log.expected();
+        let why = redact_error(&why, cluster.spec_of(task).unwrap_or_default().as_bytes());
         tracing::warn!(task = %task.id, why, "a task does not run");
         let command = self.core.view_of(&term.log.expected(), |view| {
             failed_task(view, task, state, why)

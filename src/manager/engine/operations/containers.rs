@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::error_text::ErrorText;
+use api_compat::protocol::hidden::without_values;
 use bollard::models::{ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
 use bollard::query_parameters::{
     KillContainerOptions, RemoveContainerOptions, RenameContainerOptions, StopContainerOptions,
@@ -52,7 +53,10 @@ impl Host {
             }
             Err(Error::Refused {
                 status, message, ..
-            }) => Ok(StartOutcome::Refused(ApiError { status, message })),
+            }) => {
+                let message = without_values(&message).into_owned();
+                Ok(StartOutcome::Refused(ApiError { status, message }))
+            }
             Err(error) => Err(error),
         }))
     }

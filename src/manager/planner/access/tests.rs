@@ -294,6 +294,62 @@ fn an_operator_scales_without_seeing_or_losing_secret_values() {
 }
 
 #[test]
+fn errors_lose_the_values_that_are_hidden_in_their_objects() {
+    let address = json!({"syslog-address": "tcp://ann:hunter2@logs:secret1", "mode": "a"});
+    for request in [
+        json!({"hostconfig": {"LogConfig": {"Config": address}}}),
+        json!({"TaskTemplate": {"LogDriver": {"Options": address}}}),
+    ] {
+        let message =
+            r#"parse "tcp://ann:hunter2@logs:secret1": invalid port ":secret1" after host"#;
+        assert_eq!(
+            redaction::redact_error(message, request.to_string().as_bytes()),
+            r#"parse "(hidden)": invalid port ":(hidden)" after host"#
+        );
+    }
+    let failed = "failed to mount local volume: data: secret=hunter2: no such device";
+    let mut objects = json!([
+        {"State": {"Error": failed}},
+        {"Status": {"Err": failed}},
+        {"UpdateStatus": {"Message": failed}},
+        {"Mountpoint": "", "Status": {"token": "hunter2"}},
+        redaction::redact_error(failed, b"not JSON"),
+    ]);
+    redaction::redact(&mut objects, ClientRole::Viewer);
+    let shown = objects.to_string();
+    assert!(!shown.contains("hunter2"), "{shown}");
+    assert_eq!(shown.matches("no such device").count(), 4, "{shown}");
+}
+
+#[test]
+fn no_name_of_a_team_begins_an_id() {
+    let mut world = World::with_teams(1);
+    world.starts_for("blog", 1, 0xab, "db", json!({}));
+    let spec = json!({"Name": "feed", "TaskTemplate": {"ContainerSpec": {"Image": "it"}}});
+    world.adds_service_for("blog", u128::MAX, &spec);
+    let check = |name: &str| world.view(|view| super::check_name(view.cluster, &shop(), name));
+    let service = flotilla_model::ServiceId::from_number(u128::MAX).to_string();
+    for name in [
+        &service[..6],
+        &service[..12],
+        &service,
+        "ababab",
+        "0123456789ab",
+    ] {
+        assert_refused(check(name), "mistaken for the ID");
+    }
+    for name in [
+        &service[..5],
+        "ab",
+        "facade",
+        "notification",
+        "postgresql16",
+    ] {
+        check(name).unwrap();
+    }
+}
+
+#[test]
 fn unknown_parameters_are_dropped_and_harmful_ones_refused() {
     let validated =
         |query| parameters::validate(&Query::parse(query).unwrap()).map(|it| it.encode());

@@ -16,6 +16,7 @@ mod tracker;
 
 use std::time::Duration;
 
+use api_compat::protocol::hidden::without_values;
 use flotilla_model::admin_api::Alert;
 use flotilla_model::history::shortened;
 use jiff::Timestamp;
@@ -86,7 +87,7 @@ impl Rule {
             severity: severity.to_owned(),
             object_type: object.0.to_owned(),
             object: shortened(object.1),
-            message: shortened(message),
+            message: shortened(&without_values(message)),
             since,
         };
         Condition { rule: self, alert }

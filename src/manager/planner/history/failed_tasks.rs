@@ -33,7 +33,7 @@ pub fn is_wanted(cluster: &Cluster, task: &Task) -> bool {
 pub fn last_lines(response: &[u8]) -> Vec<LogLine> {
     let line = |is_stderr, bytes: &[u8]| LogLine {
         is_stderr,
-        raw: String::from_utf8_lossy(bytes).into_owned(),
+        raw: with_details_once(&String::from_utf8_lossy(bytes)),
     };
     let all = frames(response).unwrap_or_else(|| {
         let lines = response.split_inclusive(|byte| *byte == b'\n');
@@ -55,6 +55,17 @@ pub fn last_lines(response: &[u8]) -> Vec<LogLine> {
         kept.push_front(line);
     }
     kept.into()
+}
+
+/// With a terminal, an engine repeats the details within a long line. They may be environment variables, and would count
+/// as text there.
+fn with_details_once(line: &str) -> String {
+    match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+        [time, details, text] if details.contains('=') => {
+            format!("{time} {details} {}", text.replace(details, ""))
+        }
+        _ => line.to_owned(),
+    }
 }
 
 /// Cuts a line that is too long by itself, such as a progress bar. It loses its details.
@@ -108,6 +119,12 @@ mod tests {
     fn the_end_of_one_long_line_is_kept() {
         let lines = last_lines(&frame(Stream::Stdout, &("é".repeat(TEXT_BYTES) + "end")));
         assert!(lines[0].text().ends_with("éend") && lines[0].text().len() <= TEXT_BYTES);
+    }
+
+    #[test]
+    fn details_are_never_part_of_the_text() {
+        let lines = last_lines(b"2026-01-02T03:04:05Z KEY=x one2026-01-02T03:04:05Z KEY=x two\n");
+        assert_eq!(lines[0].text(), "one2026-01-02T03:04:05Z  two\n");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::protocol::hidden::without_values;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::{Container, RunState};
@@ -99,7 +100,8 @@ impl View<'_> {
 
     /// Returns a task's error, with the cause that its container shows.
     pub fn error_of(&self, task: &Task) -> Option<String> {
-        let error = task.error.as_ref()?;
+        // Version 0.4.0 has recorded the engine's whole message.
+        let error = without_values(task.error.as_ref()?);
         let container = self
             .container_of_task(task)
             .filter(|_| task.state == TaskState::Failed);
@@ -108,7 +110,7 @@ impl View<'_> {
             Some(_) => details.oom_killed.then_some("out of memory"),
             None => details.failed_check.as_deref(),
         });
-        Some(cause.map_or_else(|| error.clone(), |cause| format!("{error}: {cause}")))
+        Some(cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
     }
 }
 

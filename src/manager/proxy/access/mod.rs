@@ -30,6 +30,7 @@ pub(crate) mod withdrawn;
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::hidden::without_values;
 use api_compat::protocol::route::Operation;
 use flotilla_model::{Caller, ClientRole, Team};
 use flotilla_planner::access::{ownership, parameters, redaction, visibility};
@@ -65,7 +66,12 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     // Only a team with the grant for builds gets that far.
     if operation != Operation::Build {
-        let query = parameters::validate(&exchange.query()?)?;
+        let mut query = parameters::validate(&exchange.query()?)?;
+        // A container's details are the variables and labels that its log options name. The handler of a service's
+        // log needs the parameter for the IDs of tasks.
+        if operation == Operation::ContainerLogs && !role.sees_values() {
+            query.remove("details");
+        }
         request::set_query(&mut exchange, &query)?;
     }
     request::normalise(&mut exchange).await?;
@@ -86,7 +92,12 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     {
         return errors::run_hiding_name_holder(proxy, team, exchange).await;
     }
-    let mut reply = proxy.run_handler(exchange).await?;
+    let mut reply = proxy.run_handler(exchange).await.map_err(|mut error| {
+        if !role.sees_values() {
+            error.message = without_values(&error.message).into_owned();
+        }
+        error
+    })?;
     if !reply.status().is_success() || !Route::of(operation).filter.applies_to(role) {
         return Ok(reply);
     }
@@ -101,7 +112,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             .manager
             .view(|view| visibility::limit(view, team, operation, &mut body));
     }
-    if role != ClientRole::Deployer {
+    if !role.sees_values() {
         redaction::redact(&mut body, role);
     }
     let body = format!("{body}\n");

@@ -240,7 +240,7 @@ impl Reader {
 
     async fn copy(&self, follows: bool, has_terminal: bool) {
         let query = Query::parse_lossy(&format!(
-            "stdout=1&stderr=1&timestamps=1&details=1&tail={SHOWN}&follow={follows}"
+            "stdout=1&stderr=1&timestamps=1&tail={SHOWN}&follow={follows}"
         ));
         let fleet = Arc::clone(&self.fleet);
         let id = self.container.id;

@@ -17,8 +17,10 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::headers::Identity;
+use api_compat::protocol::hidden::without_values;
 use api_compat::protocol::route::{self, Lookup, Match, Operation};
 use api_compat::protocol::version::ApiVersion;
+use flotilla_planner::access::redaction::has_values;
 use flotilla_planner::routes::{Coordination, Route};
 use flotilla_runtime::spawn::run_to_completion;
 use http::{Request, StatusCode};
@@ -202,7 +204,9 @@ impl Proxy {
                 Err(error) => {
                     let error = attempt::for_client(error, is_from_manager);
                     let status = error.status.as_u16();
-                    tracing::debug!(status, error = error.message, "request rejected");
+                    // An error may quote the request's body.
+                    let why = (!has_values(operation)).then(|| without_values(&error.message));
+                    tracing::debug!(status, error = why.as_deref(), "request rejected");
                     reply::error(&error)
                 }
             }

@@ -51,6 +51,11 @@ impl ClientRole {
         *self == Self::Admin
     }
 
+    /// Returns true if the role sees environment variables and the options of drivers.
+    pub const fn sees_values(self) -> bool {
+        matches!(self, Self::Admin | Self::Deployer)
+    }
+
     /// Returns the same role in the dashboard, if it has one.
     pub const fn in_dashboard(self) -> Option<Role> {
         match self {

@@ -2,6 +2,7 @@
 
 mod audit;
 mod builds;
+mod hidden;
 mod hosts;
 mod owners;
 mod revisions;
@@ -25,6 +26,7 @@ pub(crate) fn cases() -> Vec<Case> {
     [
         audit::cases(),
         builds::cases(),
+        hidden::cases(),
         hosts::cases(),
         owners::cases(),
         revisions::cases(),

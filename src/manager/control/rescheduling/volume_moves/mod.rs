@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api_compat::protocol::hidden::without_values;
 use dashmap::DashMap;
 use flotilla_engine::{Host, ListKind, StartOutcome};
 use flotilla_model::{
@@ -459,7 +460,10 @@ impl Rescheduler {
             let removed = in_time(to, to.remove_volume(name)).await;
             removed.map_err(|error| MoveError::on(to, error))?;
             if let Some(refused) = self.volumes.create_volume(&spec, to).await? {
-                return Err(MoveError::on(to, refused.message()));
+                return Err(MoveError::on(
+                    to,
+                    without_values(&refused.message()).into_owned(),
+                ));
             }
         }
         Ok(())

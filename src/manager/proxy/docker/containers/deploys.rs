@@ -9,6 +9,7 @@
 
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::hidden::without_values;
 use api_compat::protocol::route::{Match, Operation};
 use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::{Caller, ContainerId, Placement};
@@ -148,7 +149,8 @@ async fn start(
         }
         let reason = format!(
             "the new {} did not start: {:.2000}",
-            member.replica, error.message
+            member.replica,
+            without_values(&error.message)
         );
         deploys
             .step_unless_ended(request, DeployStep::Fail { reason })

@@ -233,7 +233,11 @@ impl ContainerLog {
     }
 
     fn finish(&mut self, stream: Stream) {
-        let line = Line::read(stream, std::mem::take(&mut self.partial));
+        let bytes = std::mem::take(&mut self.partial);
+        let line = match self.query.bool("details") {
+            true => Line::read(stream, bytes),
+            false => Line::read_plain(stream, bytes),
+        };
         self.last = Some(line.at);
         self.ready.push_back(line);
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
 use flotilla_model::inventory::RunState;
-use flotilla_model::{ContainerId, ServiceId, Task, TaskId};
+use flotilla_model::{ClientRole, ContainerId, ServiceId, Task, TaskId};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
@@ -84,7 +84,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let follows = query.bool("follow");
     let mut logs = Logs {
         selection,
-        query: for_engines(&query),
+        query: for_engines(&query, exchange.peer.caller.role),
         follows,
         has_terminal,
         manager: Arc::clone(&proxy.manager),
@@ -144,8 +144,9 @@ fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Selection, bool), ApiEr
     Ok((selection, terminal == Some(true)))
 }
 
-/// Returns the query for each engine. Time and details are always needed.
-fn for_engines(query: &Query) -> Query {
+/// Returns the query for each engine. The time is always needed. Details may be environment variables, and cannot be
+/// removed afterwards: with a terminal, an engine repeats them within a long line.
+fn for_engines(query: &Query, role: ClientRole) -> Query {
     let mut forwarded = Query::default();
     for key in ["stdout", "stderr", "follow", "since", "tail"] {
         if query.contains(key) {
@@ -153,7 +154,9 @@ fn for_engines(query: &Query) -> Query {
         }
     }
     forwarded.set("timestamps", "1");
-    forwarded.set("details", "1");
+    if role.sees_values() {
+        forwarded.set("details", "1");
+    }
     forwarded
 }
 
@@ -231,7 +234,11 @@ impl Logs {
                 } else {
                     Stream::Stdout
                 };
-                Line::read(stream, it.raw.clone().into_bytes())
+                let line = Line::read(stream, it.raw.clone().into_bytes());
+                match self.query.bool("details") {
+                    true => line,
+                    false => line.without_details(),
+                }
             });
             let lines: Vec<_> = lines
                 .filter(|it| since.is_none_or(|since| it.at >= since))
