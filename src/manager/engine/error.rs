@@ -88,3 +88,14 @@ impl Error {
         ))
     }
 }
+
+/// Returns the error of a request for a container's log without the options of its log driver. An engine starts the
+/// driver to read the log of a stopped container, and passes its error on without naming it.
+pub fn log_error_without_values(status: StatusCode, message: String) -> String {
+    match status {
+        StatusCode::INTERNAL_SERVER_ERROR => {
+            without_values(&format!("failed to create logger: {message}")).into_owned()
+        }
+        _ => message,
+    }
+}

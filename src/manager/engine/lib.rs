@@ -51,7 +51,7 @@ pub use call::{EngineCall, EngineReply};
 pub use changes::Changes;
 pub use client::Client;
 pub use contact::Contact;
-pub use error::Error;
+pub use error::{Error, log_error_without_values};
 pub use fleet::{Absence, Fleet};
 pub use host::{Change, Creation, Host, ImageChange, ListKind, engine_mismatch_message};
 pub use metrics::{RequestMetrics, duration_histogram};

@@ -11,7 +11,7 @@ use futures_util::TryFutureExt as _;
 use http::{HeaderValue, Method};
 
 use super::{Name, Pending, escape};
-use crate::{EngineCall, EngineReply, Host};
+use crate::{EngineCall, EngineReply, Error, Host, log_error_without_values};
 
 const TAR: Option<HeaderValue> = Some(HeaderValue::from_static("application/x-tar"));
 
@@ -30,9 +30,18 @@ impl Host {
     /// Reads the last lines of a container's log, with timestamps and details.
     pub fn container_log(&self, container: Name<'_>, lines: usize) -> Pending<'_, Bytes> {
         let path = path(Operation::ContainerLogs, container);
-        self.get(format!(
+        let log = self.get(format!(
             "{path}?stdout=1&stderr=1&timestamps=1&details=1&tail={lines}"
-        ))
+        ));
+        Box::pin(log.map_err(|mut error| {
+            if let Error::Refused {
+                status, message, ..
+            } = &mut error
+            {
+                *message = log_error_without_values(*status, std::mem::take(message));
+            }
+            error
+        }))
     }
 
     /// Inspects an image.

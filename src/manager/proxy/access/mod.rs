@@ -32,6 +32,7 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::hidden::without_values;
 use api_compat::protocol::route::Operation;
+use flotilla_engine::log_error_without_values;
 use flotilla_model::{Caller, ClientRole, Team};
 use flotilla_planner::access::{ownership, parameters, redaction, visibility};
 use flotilla_planner::routes::Route;
@@ -94,7 +95,11 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     let mut reply = proxy.run_handler(exchange).await.map_err(|mut error| {
         if !role.sees_values() {
-            error.message = without_values(&error.message).into_owned();
+            let message = without_values(&error.message).into_owned();
+            error.message = match operation {
+                Operation::ContainerLogs => log_error_without_values(error.status, message),
+                _ => message,
+            };
         }
         error
     })?;

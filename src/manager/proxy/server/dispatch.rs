@@ -204,8 +204,9 @@ impl Proxy {
                 Err(error) => {
                     let error = attempt::for_client(error, is_from_manager);
                     let status = error.status.as_u16();
-                    // An error may quote the request's body.
-                    let why = (!has_values(operation)).then(|| without_values(&error.message));
+                    // An error may quote the request's body, or a log driver's options.
+                    let quotes = has_values(operation) || operation == Operation::ContainerLogs;
+                    let why = (!quotes).then(|| without_values(&error.message));
                     tracing::debug!(status, error = why.as_deref(), "request rejected");
                     reply::error(&error)
                 }

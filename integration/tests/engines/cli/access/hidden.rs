@@ -62,9 +62,10 @@ fn every_path(lab: &Lab) -> Result<()> {
         MARK,
     )?;
 
+    let mut leaks = Vec::new();
     let restart = operator.run("docker restart broken")?.error_text()?;
     contains(&restart, "failed to mount local volume")?;
-    expect_unmarked("an operator's restart", &restart)?;
+    leaks.extend(marks("an operator's restart", &restart));
     contains(&viewer.ok("docker logs --details plain")?, "hello")?;
     contains(&viewer.ok("docker service logs --details web")?, "hello")?;
     let requests = requests(&cluster)?;
@@ -74,15 +75,16 @@ fn every_path(lab: &Lab) -> Result<()> {
         ("team", &team),
     ] {
         for (request, response) in user.get_all(&requests)? {
-            expect_unmarked(&format!("{name}: {request}"), &response)?;
+            leaks.extend(marks(&format!("{name}: {request}"), &response));
         }
     }
     let plan = "flotilla history app; flotilla rollback app --dry-run; flotilla status || true";
     let output = operator.run(plan)?;
-    expect_unmarked(plan, &format!("{output:?}"))?;
-    expect_unmarked("the webhook", &webhook.messages().join("\n"))?;
-    expect_unmarked("the audit log", &admin.ok("flotilla audit --json")?)?;
-    expect_unmarked("the manager's log", &cluster.manager.log())?;
+    leaks.extend(marks(plan, &format!("{output:?}")));
+    leaks.extend(marks("the webhook", &webhook.messages().join("\n")));
+    leaks.extend(marks("the audit log", &admin.ok("flotilla audit --json")?));
+    leaks.extend(marks("the manager's log", &cluster.manager.log()));
+    ensure!(leaks.is_empty(), "{leaks:#?}");
 
     // A team cannot capture a command that names a service by its short ID.
     let id = cluster.ok("service ls -q -f name=web")?;
@@ -245,12 +247,15 @@ impl User {
     }
 }
 
-fn expect_unmarked(place: &str, text: &str) -> Result<()> {
-    let around = |(at, _)| {
-        &text[text.floor_char_boundary(usize::saturating_sub(at, 300))
-            ..text.ceil_char_boundary(at + 100)]
+/// Returns the first marked values in a text, each with its surroundings.
+fn marks(place: &str, text: &str) -> Vec<String> {
+    let around = |at: usize| {
+        let start = text.floor_char_boundary(at.saturating_sub(200));
+        format!(
+            "{place}: {}",
+            &text[start..text.ceil_char_boundary(at + 50)]
+        )
     };
-    let found: Vec<_> = text.match_indices(MARK).map(around).take(3).collect();
-    ensure!(found.is_empty(), "{place}: {found:#?}");
-    Ok(())
+    let found = text.match_indices(MARK).take(5);
+    found.map(|(at, _)| around(at)).collect()
 }

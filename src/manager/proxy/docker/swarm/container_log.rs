@@ -128,11 +128,15 @@ impl ContainerLog {
                 self.state = State::Open(host, Box::new(reply.into_body()));
             }
             Ok(reply) => {
+                let status = reply.status();
                 let body = Limited::new(reply.into_body(), ERROR_BYTES).collect().await;
                 let body = body.map(|body| body.to_bytes()).unwrap_or_default();
                 let why = api_compat::json::view::View::parse(&body);
                 let why = why.map(|why| why.text_of("message").into_owned());
-                self.notice(&host, &format!("no log: {}", why.unwrap_or_default()));
+                // The dashboard shares a log between its users.
+                let why =
+                    flotilla_engine::log_error_without_values(status, why.unwrap_or_default());
+                self.notice(&host, &format!("no log: {why}"));
                 self.state = State::Ended;
             }
             Err(_) if self.follows && !self.is_loss_reported => self.report_loss(&host),
