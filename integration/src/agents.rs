@@ -16,6 +16,8 @@ pub const ALL: &str = "label=com.flotilla.switch";
 pub const INGRESS: &str = "label=com.flotilla.switch=ingress";
 /// The filter for a node's tunnel.
 pub const TUNNEL: &str = "label=com.flotilla.switch=tunnel";
+/// Selects the switches of overlay networks.
+pub const SWITCH: &str = "name=^flotilla-switch-[0-9a-f]{12}$";
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -97,6 +97,8 @@ pub(crate) fn protocols(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(crate) fn lifecycle(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    // A node that is not selected would keep its agent as a relay.
+    cluster.flotilla("settings encryption=off")?.ok()?;
     let first = lab.host(0);
     let second = lab.host(1);
     let third = lab.host(2);

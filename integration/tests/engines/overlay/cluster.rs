@@ -69,7 +69,9 @@ pub(crate) fn assert_no_leftovers(lab: &Lab) -> Result<()> {
                     host.docker(&["network", "ls", "-q", "-f", "label=com.flotilla.network"])?;
                 let switches = host.ps(&["-aq", "-f", "label=com.flotilla.switch"])?;
                 let images = host.images(&["-f", "label=com.flotilla.switch"])?.concat();
-                Ok(format!("{networks}{switches}{images}").trim().is_empty())
+                let left = format!("{networks} {switches} {images}");
+                ensure!(left.trim().is_empty(), "{left}");
+                Ok(true)
             },
         )?;
     }
@@ -125,7 +127,7 @@ pub(crate) fn heals(lab: &Lab) -> Result<()> {
     reaches(&cluster, "here", "there", "there")?;
     // The switch is removed directly on the engine.
     let third: &Host = lab.host(2);
-    let switch = third.ps(&["-q", "-f", "label=com.flotilla.switch"])?;
+    let switch = third.ps(&["-q", "-f", integration::agents::SWITCH])?;
     third.docker(&["rm", "-f", switch.trim()])?;
     reaches(&cluster, "here", "there", "there")?;
     reaches(&cluster, "there", "here", "here")?;
@@ -219,7 +221,7 @@ pub(crate) fn grows_and_goes_on(lab: &Lab) -> Result<()> {
         reaches(&cluster, "here", "new", "new")?;
         cluster.manager.kill()?;
         // A restarted switch keeps its last configuration.
-        let switch = third.ps(&["-q", "-f", "label=com.flotilla.switch"])?;
+        let switch = third.ps(&["-q", "-f", integration::agents::SWITCH])?;
         third.docker(&["restart", &switch])?;
         manual_network::reaches(first, "here", "new", "new")?;
         manual_network::reaches(third, "new", "there", "there")?;

@@ -63,7 +63,7 @@ pub(crate) fn one_network(lab: &Lab) -> Result<()> {
 
 /// Stops a host's switch, and gives its address to a container so that it cannot start. Returns that container.
 fn keep_switch_stopped(cluster: &Cluster, host: &Host) -> Result<String> {
-    let switch = || host.ps(&["-aq", "-f", "label=com.flotilla.switch"]);
+    let switch = || host.ps(&["-aq", "-f", integration::agents::SWITCH]);
     let first = switch()?;
     let address = host.docker(&[
         "inspect",
