@@ -143,7 +143,9 @@ pub(crate) fn heals(lab: &Lab) -> Result<()> {
 
 /// The engine has `live-restore`: its containers run on without it.
 pub(crate) fn engine_restarts(lab: &Lab) -> Result<()> {
+    // The restart drops the events by which the lab tells the image of disk checks from a leftover.
     let cluster = Cluster::over(lab)?;
+    cluster.flotilla("settings disk-check-interval=off")?.ok()?;
     cluster.ok("network create -d overlay ov")?;
     run(lab, &cluster, 0, "here", "")?;
     run(lab, &cluster, 1, "there", "")?;
