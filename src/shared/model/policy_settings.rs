@@ -451,7 +451,12 @@ mod tests {
         ] {
             set_policy(&mut policy, key, text).expect(key);
         }
-        for policy in [policy.clone(), Policy::default(), Policy::if_absent()] {
+        // The wait of an upgraded cluster for encryption is not a setting.
+        let upgraded = Policy {
+            encryption: true,
+            ..Policy::if_absent()
+        };
+        for policy in [policy.clone(), Policy::default(), upgraded] {
             let mut again = Policy::default();
             for (key, text) in format_policy(&policy) {
                 set_policy(&mut again, &key, &text).expect(&key);
