@@ -7,8 +7,9 @@ use anyhow::bail;
 use clap::{Args, value_parser};
 use flotilla_cli::Environment;
 use flotilla_doctor::Survey;
+use flotilla_model::Policy;
+use flotilla_model::policy_settings::set_policy;
 use flotilla_planner::view::DEFAULT_MTU;
-use flotilla_protocol::ingress::HEALTH_PORT;
 
 use crate::config::{Config, Listen, Settings, TLS_PORT};
 use crate::{manager, switch_image};
@@ -33,7 +34,11 @@ pub(crate) struct Doctor {
     #[arg(long, value_name = "[NAME=]DIR")]
     engine_tls: Vec<String>,
 
-    /// MTU of your overlay networks. The hosts need 50 bytes more
+    /// The cluster's setting, which decides what the hosts need: `on` or `off` [default: as for `serve`]
+    #[arg(long, value_name = "MODE")]
+    encryption: Option<String>,
+
+    /// MTU of your overlay networks if encryption is off. The hosts need 50 bytes more
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT_MTU, value_parser = value_parser!(u32).range(68..=65485))]
     mtu: u32,
 }
@@ -55,6 +60,7 @@ impl Doctor {
             engine: self.engines,
             address: self.address,
             engine_tls: self.engine_tls,
+            encryption: self.encryption,
             ..Settings::default()
         };
         // The socket and the data directory are not used here, and root's defaults for them need no variables.
@@ -68,16 +74,19 @@ impl Doctor {
             Listen::Tls(address) if address.port() != 0 => Some(address.port()),
             _ => None,
         });
-        let health_port = config.policy.get("ingress-health-port");
-        let health_port = health_port.map_or(Ok(HEALTH_PORT), |port| port.trim().parse())?;
+        let mut policy = Policy::default();
+        for (key, text) in &config.policy {
+            set_policy(&mut policy, key, text)?;
+        }
         let mut images = config.read_switch_images()?;
         images.extend(switch_image::built_in_switch_images());
         Ok(Survey {
             members: manager::members(&config, config.join.is_none()),
             images,
+            is_encrypted: policy.wants_encryption(),
             mtu: self.mtu.try_into()?,
             manager_port: tls_port.unwrap_or(TLS_PORT),
-            health_port,
+            health_port: policy.ingress_health_port,
             join: config.join,
         })
     }

@@ -9,6 +9,7 @@ use flotilla_transport::Unexplained;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::ports::{OPT_OUT, RELAY};
 use crate::report::Finding;
 
 const OLDEST_KERNEL: (u32, u32) = (5, 10);
@@ -87,22 +88,32 @@ pub(crate) fn clock(sent: Timestamp, reported: Timestamp, received: Timestamp) -
 pub(crate) fn program<'a>(
     facts: &Facts,
     images: &'a [SwitchImage],
+    is_encrypted: bool,
 ) -> Result<&'a SwitchImage, Finding> {
-    let skipped = |why: &str| {
-        Finding::new(
-            "network",
-            format!("not checked, and overlay networks cannot use this host: {why}"),
-        )
+    let skipped = |why: &str, fix: &str| {
+        let (users, fix) = match is_encrypted {
+            true => (
+                "overlay networks and the ingress",
+                format!("{fix}. {OPT_OUT}"),
+            ),
+            false => ("overlay networks", fix.to_owned()),
+        };
+        let text = format!("not checked, and {users} cannot use this host: {why}");
+        Finding::new("network", text).warning(fix)
     };
     let info: Value = serde_json::from_slice(&facts.info).unwrap_or_default();
     let mut options = info["SecurityOptions"].as_array().into_iter().flatten();
     if facts.os != "linux" || options.any(|option| option == "name=rootless") {
-        return Err(skipped("its engine is rootless or not on Linux")
-            .warning("run Docker as root on Linux"));
+        return Err(skipped(
+            "its engine is rootless or not on Linux",
+            "run Docker as root on Linux",
+        ));
     }
     SwitchImage::for_node(images, Program::Switch, &facts.arch).ok_or_else(|| {
-        skipped(&format!("this build has no switch for {}", facts.arch))
-            .warning("build one and set `switch-image`; see docs/start/install.md")
+        skipped(
+            &format!("this build has no switch for {}", facts.arch),
+            "build one and set `switch-image`; see docs/start/install.md",
+        )
     })
 }
 
@@ -137,6 +148,18 @@ pub(crate) fn published_port(port: u16, is_open: bool) -> Finding {
     )
     .failure(
         "let the managers reach the ports that Docker assigns on this host, usually 32768-60999",
+    )
+}
+
+/// Evaluates a connection from this machine to the port of a host's relay.
+pub(crate) fn relay(is_open: bool) -> Finding {
+    if is_open {
+        return Finding::new("relay", "reachable from this machine");
+    }
+    let text = format!("this machine cannot connect to TCP {}", RELAY.number);
+    RELAY.problem(
+        Finding::new("relay", text),
+        "allow it from the managers in each firewall on the way (see docs/start/hosts.md)",
     )
 }
 
@@ -239,7 +262,15 @@ mod tests {
                 info: info.into(),
                 ..Facts::remembered(None, Timestamp::UNIX_EPOCH)
             };
-            assert_eq!(program(&facts, &images).is_ok(), expected, "{facts:?}");
+            for is_encrypted in [false, true] {
+                let skipped = program(&facts, &images, is_encrypted).err();
+                let names_opt_out = skipped.map(|it| it.to_string().contains("encryption=off"));
+                assert_eq!(
+                    names_opt_out,
+                    (!expected).then_some(is_encrypted),
+                    "{facts:?}"
+                );
+            }
         }
     }
 

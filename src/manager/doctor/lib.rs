@@ -6,7 +6,7 @@
 //! | `probe` | The temporary objects on one host |
 //! | `overlay` | Runs a trial overlay network |
 //! | `overlay_plan` | Its configuration, and the verdict on it. Pure |
-//! | `ports` | The ports between hosts |
+//! | `ports` | The ports between hosts, with and without encryption |
 //! | `hosts` | Verdicts on one host. Pure |
 //! | `paths` | Which paths between hosts are probed, and the verdicts on them. Pure |
 //! | `report` | Findings and their text. Pure |

@@ -17,7 +17,7 @@ use flotilla_protocol::{SwitchRequest, tunnel};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::overlay_plan::TrialNetwork;
+use crate::overlay_plan::{NAME, TrialNetwork};
 use crate::paths::Peer;
 use crate::probe::Probe;
 use crate::report::Finding;
@@ -25,6 +25,7 @@ use crate::report::Finding;
 /// A switch needs a moment for its device, and a tunnel for its handshakes.
 const ATTEMPTS: usize = 6;
 const PAUSE: Duration = Duration::from_millis(500);
+const SWITCH: &str = "switch";
 const TUNNEL: &str = "tunnel";
 
 /// A trial network, and the hosts that still take part in it.
@@ -52,7 +53,7 @@ impl<'a> Trial<'a> {
     /// Creates the network on all hosts. It must not be cancelled, since an engine would complete a create after the cleanup.
     pub(crate) async fn start(&mut self) {
         let plan = self.plan;
-        if plan.is_encrypted {
+        if plan.has_tunnels(&self.peers) {
             let keys = self.on_each(async |probe, own, _| {
                 start_tunnel(probe).await?;
                 configure_tunnel(probe, 1, plan.tunnel(own, &[], &BTreeMap::new())).await
@@ -65,11 +66,11 @@ impl<'a> Trial<'a> {
         }
         self.on_each(async |probe, own, all| {
             probe
-                .create_network(plan.name(), bridge(&plan, own.number))
+                .create_network(NAME, bridge(&plan, own.number))
                 .await?;
             start_switch(probe, &plan, own, all).await?;
             start_container(probe, &plan, own.number).await?;
-            until_connected(probe, &plan).await
+            until_connected(probe).await
         })
         .await;
     }
@@ -93,10 +94,9 @@ impl<'a> Trial<'a> {
     }
 
     async fn exchange(&mut self, request: impl Fn(&Peer, &[Peer]) -> Request) {
-        let name = self.plan.name();
         let responses = self.on_each(async |probe, own, all| {
             Ok(probe
-                .send(name, &json!(request(own, all)), Response::read)
+                .send(NAME, &json!(request(own, all)), Response::read)
                 .await?)
         });
         let mut responses = responses.await;
@@ -191,32 +191,30 @@ async fn start_switch(
 ) -> Result<(), Error> {
     let switch = Switch {
         image: &probe.image(),
-        network: &probe.object(plan.name()),
+        network: &probe.object(NAME),
         id: "",
         cluster: "",
         configuration: &plan.switch(own, all),
     };
     let mut body = switch.body();
-    if plan.is_encrypted {
-        body["HostConfig"]["Binds"] = json!([probe.volume_at(tunnel::DIRECTORY)]);
-    }
-    probe.start_beside(&switch_name(plan), body).await
+    // The tunnel's usual directory would stay on the host.
+    body["HostConfig"]["Binds"] = json!([probe.volume_at(tunnel::DIRECTORY)]);
+    probe.start_beside(SWITCH, body).await
 }
 
 async fn start_container(probe: &Probe, plan: &TrialNetwork, host: usize) -> Result<(), Error> {
-    let network = probe.object(plan.name());
+    let network = probe.object(NAME);
     let mut body = probe.body(&network, &plan.setup(host));
     let endpoint = json!({"IPAMConfig": {"IPv4Address": plan.container(host)}});
     body["NetworkingConfig"] = json!({"EndpointsConfig": {network: endpoint}});
-    probe.start_beside(plan.name(), body).await
+    probe.start_beside(NAME, body).await
 }
 
-async fn until_connected(probe: &Probe, plan: &TrialNetwork) -> Result<(), NetworkFailure> {
-    let name = switch_name(plan);
+async fn until_connected(probe: &Probe) -> Result<(), NetworkFailure> {
     let request = json!(SwitchRequest::Report);
     let mut problem = String::new();
     for _ in 0..ATTEMPTS {
-        let status = probe.send(&name, &request, SwitchStatus::read).await?;
+        let status = probe.send(SWITCH, &request, SwitchStatus::read).await?;
         if status.connected {
             return Ok(());
         }
@@ -226,8 +224,4 @@ async fn until_connected(probe: &Probe, plan: &TrialNetwork) -> Result<(), Netwo
     Err(NetworkFailure(format!(
         "the switch is not connected: {problem}"
     )))
-}
-
-fn switch_name(plan: &TrialNetwork) -> String {
-    format!("{}-switch", plan.name())
 }

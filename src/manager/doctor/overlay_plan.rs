@@ -20,10 +20,10 @@ const BLOCK_BITS: u8 = 28;
 const BLOCKS: usize = 1 << (BLOCK_BITS - SUBNET_BITS);
 /// The TCP and UDP port of the containers.
 const PORT: u16 = 7;
-/// WireGuard's headers are this much larger than VXLAN's.
-const ENCRYPTION_BYTES: u16 = 10;
+/// The name of the network, of its container and of its check.
+pub(crate) const NAME: &str = "overlay";
 
-/// One trial network.
+/// The trial network.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrialNetwork {
     run: u32,
@@ -38,20 +38,16 @@ impl TrialNetwork {
             run,
             is_encrypted,
             mtu: if is_encrypted {
-                mtu.saturating_sub(ENCRYPTION_BYTES)
+                tunnel::DEFAULT_MTU as u16
             } else {
                 mtu
             },
         }
     }
 
-    /// Returns the word that distinguishes the names of its objects.
-    pub(crate) const fn name(&self) -> &'static str {
-        if self.is_encrypted {
-            "encrypted"
-        } else {
-            "plain"
-        }
+    /// Returns true if these hosts need tunnels. A single host needs none.
+    pub(crate) const fn has_tunnels(&self, hosts: &[Peer]) -> bool {
+        self.is_encrypted && hosts.len() > 1
     }
 
     /// Returns its port between the hosts.
@@ -65,8 +61,7 @@ impl TrialNetwork {
 
     /// Returns one of 32 subnets, so that two runs rarely collide.
     pub(crate) fn subnet(&self) -> Subnet {
-        let index = self.run % 16 * 2 + u32::from(self.is_encrypted);
-        part(POOL, index, SUBNET_BITS)
+        part(POOL, self.run % 32, SUBNET_BITS)
     }
 
     pub(crate) fn block(&self, host: usize) -> Subnet {
@@ -102,7 +97,7 @@ impl TrialNetwork {
                 FORMAT
             },
             revision: 1,
-            network: self.name().to_owned(),
+            network: NAME.to_owned(),
             block: self.block(own.number),
             device: Device {
                 vni: self.run >> 8,
@@ -176,33 +171,21 @@ impl TrialNetwork {
         match self.cut_off(own, all) {
             Some(sources) => self.problem(
                 format!("containers on {sources} do not reach those on this host"),
-                format!(
+                &format!(
                     "let both hosts' firewalls pass UDP {}, and traffic within a Docker bridge: see `iptables -vS FORWARD; iptables -vS DOCKER-USER`",
                     self.port().number
                 ),
             ),
             None if own.neighbours(all).next().is_some() => {
-                Finding::new(self.check(), "containers on the other hosts reach this one's")
+                Finding::new(NAME, "containers on the other hosts reach this one's")
             }
-            None => Finding::new(self.check(), "the network starts; no other host has taken part"),
+            None => Finding::new(NAME, "the network starts; no other host has taken part"),
         }
     }
 
-    /// Returns a failure, or a warning if only encryption is affected.
-    pub(crate) fn problem(&self, text: String, fix: impl Into<String>) -> Finding {
-        let finding = Finding::new(self.check(), text);
-        match self.port().needed_if {
-            Some(condition) => finding.warning(format!("if {condition}, {}", fix.into())),
-            None => finding.failure(fix),
-        }
-    }
-
-    const fn check(&self) -> &'static str {
-        if self.is_encrypted {
-            "encrypted overlay"
-        } else {
-            "overlay"
-        }
+    /// Returns the verdict that the network does not work on a host.
+    pub(crate) fn problem(&self, text: String, fix: &str) -> Finding {
+        self.port().problem(Finding::new(NAME, text), fix)
     }
 
     fn listener(&self, host: &Peer) -> SocketAddrV4 {
@@ -249,7 +232,7 @@ mod tests {
             (
                 |it| it.received.clear(),
                 true,
-                "WARN encrypted overlay: containers on 192.0.2.1 do not reach those on this host",
+                "FAIL overlay: containers on 192.0.2.1 do not reach those on this host",
             ),
         ];
         for (fault, is_encrypted, expected) in cases {

@@ -24,7 +24,7 @@ pub(crate) struct Peer {
     /// Its position in the list of engines.
     pub(crate) number: usize,
     pub(crate) address: Ipv4Addr,
-    /// A port that a container publishes there, if this machine reaches it.
+    /// A port that a container publishes there, if this machine reaches it. `None` with encryption, which needs no such port.
     pub(crate) published: Option<u16>,
     pub(crate) observed: Response,
 }
@@ -63,11 +63,6 @@ impl Peer {
         findings
     }
 
-    /// Returns true if the probe has received UDP packets on this port from all its neighbours.
-    pub(crate) fn receives(&self, all: &[Self], port: Port) -> bool {
-        !self.observed.udp_in_use.contains(&port.number) && self.blocked(all, port).is_none()
-    }
-
     fn port(&self, all: &[Self], port: Port) -> Finding {
         let name = format!("{} {}", port.protocol().to_uppercase(), port.number);
         let finding = |state: &str| Finding::new(port.check, format!("{name} is {state}"));
@@ -80,11 +75,7 @@ impl Peer {
             return finding("open");
         };
         let blocked = finding(&format!("blocked from {sources}"));
-        let fix = allow(port, &sources);
-        match port.needed_if {
-            Some(condition) => blocked.warning(format!("if {condition}, {fix}")),
-            None => blocked.failure(fix),
-        }
+        port.problem(blocked, &allow(port, &sources))
     }
 
     /// Lists the neighbours that do not reach a port of this host, if there are any.
@@ -105,6 +96,7 @@ impl Peer {
         )
     }
 
+    /// Returns `None` with encryption, since the tunnel adapts to the path.
     fn mtu(&self, all: &[Self], mtu: u16) -> Option<Finding> {
         let needed = mtu.saturating_add(OVERHEAD);
         let largest = |from: &Self| self.observed.largest(ports::OVERLAY.number, from.number);
@@ -160,8 +152,8 @@ pub(crate) mod tests {
 
     const PUBLISHED: u16 = 32768;
 
-    fn ports() -> [Port; 6] {
-        ports::all(2376, 4795)
+    fn ports(is_encrypted: bool) -> [Port; 4] {
+        ports::all(is_encrypted, 2376, 4795)
     }
 
     pub(crate) fn healthy(count: u8) -> Vec<Peer> {
@@ -190,15 +182,54 @@ pub(crate) mod tests {
         lines.collect::<String>().trim().to_owned()
     }
 
+    type Fault = fn(&mut Response);
+
+    fn block(it: &mut Response, port: u16) {
+        let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), port);
+        it.connected.remove(&address);
+    }
+
     #[test]
-    fn each_fault_is_reported_once() {
-        type Fault = fn(&mut Response);
+    fn encryption_needs_its_own_ports_and_no_others() {
+        let cases: [(Fault, &str); 4] = [
+            (|_| {}, ""),
+            (
+                |it| drop(it.received.remove(&4794)),
+                "FAIL overlay port: UDP 4794 is blocked from 192.0.2.1,192.0.2.2",
+            ),
+            (
+                |it| block(it, 4794),
+                "FAIL relay port: TCP 4794 is blocked from 192.0.2.0",
+            ),
+            (
+                |it| it.received.entry(4794).or_default().extend([(1, 576)]),
+                "",
+            ),
+        ];
+        for (fault, expected) in cases {
+            let mut all = healthy(3);
+            for peer in &mut all {
+                peer.published = None;
+                peer.observed.received.remove(&4793);
+                block(&mut peer.observed, 4795);
+            }
+            fault(&mut all[0].observed);
+            let findings = || {
+                all.iter()
+                    .flat_map(|it| it.findings(&all, &ports(true), 1450))
+            };
+            assert_eq!(problems(findings()), expected);
+            for finding in findings() {
+                let names_opt_out = finding.to_string().contains("encryption=off");
+                assert_eq!(names_opt_out, finding.is_failure(), "{finding}");
+            }
+        }
+    }
+
+    #[test]
+    fn each_fault_without_encryption_is_reported_once() {
         fn overlay(it: &mut Response) -> &mut std::collections::BTreeMap<usize, u16> {
             it.received.entry(4793).or_default()
-        }
-        fn block(it: &mut Response, port: u16) {
-            let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), port);
-            it.connected.remove(&address);
         }
         let cases: [(Fault, u16, &str); 10] = [
             (|_| {}, 1450, ""),
@@ -219,9 +250,12 @@ pub(crate) mod tests {
             ),
             (|it| overlay(it).extend([(1, 1400)]), 1350, ""),
             (
-                |it| drop(it.received.remove(&4794)),
+                |it| {
+                    it.received.remove(&4794);
+                    block(it, 4794);
+                },
                 1450,
-                "WARN encrypted overlay port: UDP 4794 is blocked from 192.0.2.1,192.0.2.2",
+                "",
             ),
             (
                 |it| block(it, 2376),
@@ -250,7 +284,9 @@ pub(crate) mod tests {
         for (fault, mtu, expected) in cases {
             let mut all = healthy(3);
             fault(&mut all[0].observed);
-            let findings = all.iter().flat_map(|it| it.findings(&all, &ports(), mtu));
+            let findings = all
+                .iter()
+                .flat_map(|it| it.findings(&all, &ports(false), mtu));
             assert_eq!(problems(findings), expected);
         }
     }
@@ -258,15 +294,15 @@ pub(crate) mod tests {
     #[test]
     fn a_single_host_has_no_paths() {
         let all = healthy(1);
-        assert!(all[0].findings(&all, &ports(), 1450).is_empty());
+        assert!(all[0].findings(&all, &ports(true), 1450).is_empty());
     }
 
     #[test]
     fn probes_are_bounded_and_skip_ports_in_use() {
         let mut all = healthy(100);
         all[51].observed.udp_in_use.insert(4793);
-        let request = all[50].request(&all, &ports(), 1000);
-        assert_eq!(request.send_to.len(), 2 * 32 - 1);
+        let request = all[50].request(&all, &ports(false), 1000);
+        assert_eq!(request.send_to.len(), 32 - 1);
         assert_eq!(request.sizes, [68, 576, 1000, 1050]);
     }
 }

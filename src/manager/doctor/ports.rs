@@ -3,6 +3,12 @@
 use flotilla_planner::view::NETWORK_PORT;
 use flotilla_protocol::{ingress, keeper, tunnel};
 
+use crate::report::Finding;
+
+/// Ends the advice for a problem that only a cluster with encryption has.
+pub(crate) const OPT_OUT: &str = "On a network that you trust, you can send clear text instead: use `flotilla init --set encryption=off`, \
+    or `flotilla settings encryption=off` and `flotilla doctor --encryption off`";
+
 /// A port on which hosts reach each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Port {
@@ -10,8 +16,18 @@ pub(crate) struct Port {
     pub(crate) check: &'static str,
     pub(crate) is_udp: bool,
     pub(crate) number: u16,
-    /// The condition under which it is needed. `None` if nearly every cluster needs it.
-    pub(crate) needed_if: Option<&'static str>,
+    pub(crate) need: Need,
+}
+
+/// Which clusters need a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Those with encryption.
+    Encryption,
+    /// Those without.
+    ClearText,
+    /// Those for which this condition holds.
+    If(&'static str),
 }
 
 /// The port of plain overlay networks.
@@ -19,33 +35,36 @@ pub(crate) const OVERLAY: Port = Port {
     check: "overlay port",
     is_udp: true,
     number: NETWORK_PORT,
-    needed_if: None,
+    need: Need::ClearText,
 };
 /// The port of encrypted ones.
 pub(crate) const TUNNEL: Port = Port {
-    check: "encrypted overlay port",
+    check: "overlay port",
     is_udp: true,
     number: tunnel::PORT,
-    needed_if: Some("you will encrypt overlay networks"),
+    need: Need::Encryption,
+};
+/// The port through which the ingress reaches the backends on loopback.
+pub(crate) const RELAY: Port = Port {
+    check: "relay port",
+    is_udp: false,
+    number: ingress::RELAY_PORT,
+    need: Need::Encryption,
 };
 
-/// Returns all ports. Two of them are settings.
-pub(crate) fn all(manager: u16, health: u16) -> [Port; 6] {
-    let tcp = |check, number, needed_if| Port {
+/// Returns the ports of a cluster. Two of them are settings.
+pub(crate) fn all(is_encrypted: bool, manager: u16, health: u16) -> [Port; 4] {
+    let tcp = |check, number, condition| Port {
         check,
         is_udp: false,
         number,
-        needed_if: Some(needed_if),
+        need: Need::If(condition),
     };
+    // Nodes check each other through the relay if there is one.
+    let health = tcp("health port", health, "you will publish UDP services");
     [
-        OVERLAY,
-        TUNNEL,
-        tcp(
-            "encrypted ingress port",
-            ingress::RELAY_PORT,
-            "you will publish services of encrypted networks",
-        ),
-        tcp("health port", health, "you will publish UDP services"),
+        if is_encrypted { TUNNEL } else { OVERLAY },
+        if is_encrypted { RELAY } else { health },
         tcp(
             "volume copy port",
             keeper::PORT,
@@ -64,5 +83,14 @@ pub(crate) fn numbers(ports: &[Port], is_udp: bool) -> Vec<u16> {
 impl Port {
     pub(crate) const fn protocol(self) -> &'static str {
         if self.is_udp { "udp" } else { "tcp" }
+    }
+
+    /// Turns a finding into the verdict that traffic on this port does not pass.
+    pub(crate) fn problem(self, finding: Finding, fix: &str) -> Finding {
+        match self.need {
+            Need::Encryption => finding.failure(format!("{fix}. {OPT_OUT}")),
+            Need::ClearText => finding.failure(fix),
+            Need::If(condition) => finding.warning(format!("if {condition}, {fix}")),
+        }
     }
 }

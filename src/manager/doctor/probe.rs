@@ -1,7 +1,7 @@
 //! The temporary objects on one host.
 //!
-//! One container uses the host's network. Another publishes a port, since firewalls treat forwarded traffic
-//! differently. Names are unique to the run and nothing is labelled as a switch, so a running manager neither
+//! One container uses the host's network. Without encryption, another publishes a port, since firewalls treat forwarded
+//! traffic differently. Names are unique to the run and nothing is labelled as a switch, so a running manager neither
 //! uses nor collects them.
 //!
 //! **Invariant**: an object is recorded before it is created.

@@ -42,7 +42,9 @@ pub struct Survey {
     pub members: Vec<DesiredNode>,
     /// The node programs for each architecture.
     pub images: Vec<SwitchImage>,
-    /// The MTU that overlay networks will have.
+    /// The setting `encryption`, which decides what the hosts need.
+    pub is_encrypted: bool,
+    /// The MTU that overlay networks will have without encryption.
     pub mtu: u16,
     /// The TCP port on which managers reach each other.
     pub manager_port: u16,
@@ -100,16 +102,14 @@ impl Survey {
         let peers = join_all(starts).await.into_iter().flatten().collect();
         let checking = async {
             let peers = unless(&mut interrupted, self.check_paths(&mut subjects, peers)).await?;
-            for is_encrypted in [false, true] {
-                let plan = TrialNetwork::new(run, is_encrypted, self.mtu);
-                let members = self.prepare_trial(&plan, &mut subjects, &peers).await;
-                let members = members
-                    .filter_map(|it| Some((it.clone(), subjects[it.number].probe.as_ref()?)));
-                let mut trial = Trial::new(plan, members.collect());
-                trial.start().await;
-                for (number, finding) in unless(&mut interrupted, trial.finish()).await? {
-                    subjects[number].findings.push(finding);
-                }
+            let plan = TrialNetwork::new(run, self.is_encrypted, self.mtu);
+            let members = self.prepare_trial(&plan, &mut subjects, &peers).await;
+            let members =
+                members.filter_map(|it| Some((it.clone(), subjects[it.number].probe.as_ref()?)));
+            let mut trial = Trial::new(plan, members.collect());
+            trial.start().await;
+            for (number, finding) in unless(&mut interrupted, trial.finish()).await? {
+                subjects[number].findings.push(finding);
             }
             Some(())
         };
@@ -128,8 +128,8 @@ impl Survey {
         Ok(Report { sections })
     }
 
-    fn ports(&self) -> [Port; 6] {
-        ports::all(self.manager_port, self.health_port)
+    fn ports(&self) -> [Port; 4] {
+        ports::all(self.is_encrypted, self.manager_port, self.health_port)
     }
 
     /// Returns the hosts whose probes have worked, with what they have observed.
@@ -153,7 +153,7 @@ impl Survey {
         peers
     }
 
-    /// Returns the hosts that take part in a trial network. Those with a known fault do not, so that it is reported once.
+    /// Returns the hosts that take part in the trial network. Those with a known fault do not, so that it is reported once.
     async fn prepare_trial<'a>(
         &self,
         plan: &TrialNetwork,
@@ -169,8 +169,8 @@ impl Survey {
                     return None;
                 }
                 // Plain networks share their port, but a tunnel needs its own.
-                if plan.is_encrypted {
-                    peer.receives(peers, plan.port()).then_some(())?;
+                if plan.has_tunnels(peers) {
+                    peer.observed.udp_in_use.is_empty().then_some(())?;
                     subject.import_agents(self, plan).await?;
                 }
                 Some(peer)
@@ -211,10 +211,10 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Checks published ports. Returns the host as a peer if its paths can be probed.
+    /// Checks the path from this machine to the host's backends. Returns the host as a peer if its paths can be probed.
     async fn start_probe(&mut self, survey: &Survey, fleet: &Fleet, setup: Setup) -> Option<Peer> {
         let facts = self.facts.clone()?;
-        let program = hosts::program(&facts, &survey.images);
+        let program = hosts::program(&facts, &survey.images, survey.is_encrypted);
         let program = program.map_err(|it| self.findings.push(it)).ok()?;
         let Some(address) = self.address else {
             let has_peers = survey.members.len() > 1;
@@ -237,19 +237,26 @@ impl<'a> Subject<'a> {
             return None;
         }
         let mut published = None;
-        self.findings.push(match probe.publish().await {
-            Ok(port) => {
-                published = accepts((address, port)).await.then_some(port);
-                hosts::published_port(port, published.is_some())
-            }
-            Err(error) => hosts::probe_failed(&error),
-        });
+        if !survey.is_encrypted {
+            self.findings.push(match probe.publish().await {
+                Ok(port) => {
+                    published = accepts((address, port)).await.then_some(port);
+                    hosts::published_port(port, published.is_some())
+                }
+                Err(error) => hosts::probe_failed(&error),
+            });
+        }
         let observed = probe.listen().await;
+        let observed = self.record(observed)?;
+        if survey.is_encrypted {
+            let is_open = accepts((address, ports::RELAY.number)).await;
+            self.findings.push(hosts::relay(is_open));
+        }
         Some(Peer {
             number,
             address,
             published,
-            observed: self.record(observed)?,
+            observed,
         })
     }
 

@@ -5,41 +5,92 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::Output;
-use integration::lab::Lab;
+use integration::lab::{Change, Lab};
 use integration::{flotilla, wait};
 use tempfile::NamedTempFile;
 
 use crate::reach::{PLAIN, SSH, TLS, WAIT_TIMEOUT, contains, ends, engines};
 
+/// The checks of a host that every cluster needs.
+const CHECKS: [&str; 7] = [
+    "engine",
+    "kernel",
+    "clock",
+    "overlay port",
+    "volume copy port",
+    "manager port",
+    "overlay",
+];
+
 pub(crate) fn healthy_hosts(lab: &Lab) -> Result<()> {
     let settings = NamedTempFile::new()?;
-    fs::write(&settings, format!("engine = {:?}", engines(lab)))?;
-    let output = run(lab, doctor(lab)?.arg("--config").arg(settings.path()))?.ok()?;
-    for check in [
-        "engine",
-        "kernel",
-        "clock",
-        "published ports",
-        "overlay port",
-        "MTU",
-        "encrypted overlay port",
-        "encrypted ingress port",
-        "health port",
-        "volume copy port",
-        "manager port",
-        "task ports",
-        "overlay",
-        "encrypted overlay",
-    ] {
-        ensure!(
-            output.matches(&format!("ok   {check}:")).count() == 3,
-            "{output}"
-        );
+    let passes = |setting: &str, checks: &[&str]| {
+        fs::write(&settings, format!("engine = {:?}\n{setting}", engines(lab)))?;
+        let output = run(lab, doctor(lab)?.arg("--config").arg(settings.path()))?.ok()?;
+        for check in CHECKS.iter().chain(checks) {
+            let count = output.matches(&format!("ok   {check}:")).count();
+            ensure!(count == 3, "{check}: {output}");
+        }
+        let lines = 3 * (1 + CHECKS.len() + checks.len());
+        ensure!(output.lines().count() == lines, "{output}");
+        Ok(())
+    };
+    passes(
+        "encryption = 'off'",
+        &["published ports", "task ports", "health port", "MTU"],
+    )?;
+
+    // A security group with the manual's table of ports, and a link with a small MTU.
+    let mut changes = vec![set_small_mtu(lab)?];
+    for host in lab.hosts() {
+        for rule in [
+            "INPUT -i eth0 -p udp ! --dport 4794 -j DROP",
+            "INPUT -i eth0 -p tcp --syn -m multiport ! --dports 22,2375,2376,4794,4796 -j DROP",
+            "FORWARD -i eth0 -j DROP",
+        ] {
+            changes.push(host.insert_rule(rule)?);
+        }
     }
+    passes("", &["relay", "relay port"])?;
     ends(lab)
 }
 
 pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
+    faults_with_encryption(lab)?;
+    faults_without_encryption(lab)
+}
+
+fn faults_with_encryption(lab: &Lab) -> Result<()> {
+    let plain = lab.host(PLAIN);
+    let tls = lab.host(TLS);
+    let _faults = [
+        plain.insert_rule("INPUT -p udp --dport 4794 -j DROP")?,
+        tls.insert_rule("INPUT -p tcp --dport 4794 -j DROP")?,
+    ];
+    let output = run(lab, doctor(lab)?.args(&engines(lab)[..SSH]))?;
+    ensure!(output.code == 1, "exit code {}", output.code);
+    contains(&output.stderr, "3 checks failed")?;
+    for expected in [
+        &format!(
+            "FAIL overlay port: UDP 4794 is blocked from {}",
+            tls.address()
+        ),
+        &format!(
+            "FAIL relay port: TCP 4794 is blocked from {}",
+            plain.address()
+        ),
+        "FAIL relay: this machine cannot connect to TCP 4794",
+    ] {
+        contains(&output.stdout, expected)?;
+    }
+    let opt_outs = output.stdout.matches("--encryption off").count();
+    ensure!(opt_outs == 3, "{opt_outs} failures name the way to opt out");
+
+    // A single host needs no tunnel.
+    run(lab, doctor(lab)?.arg(plain.tcp()))?.ok().map(drop)
+}
+
+fn faults_without_encryption(lab: &Lab) -> Result<()> {
     let plain = lab.host(PLAIN);
     let tls = lab.host(TLS);
     let ssh = lab.host(SSH);
@@ -47,12 +98,16 @@ pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
         plain.insert_rule("INPUT -p udp --dport 4793 -j DROP")?,
         ssh.insert_rule("INPUT -p tcp --dport 2376 -j DROP")?,
         ssh.insert_rule("FORWARD -p tcp -j DROP")?,
-        tls.change("ip link set eth0 mtu 1400", "ip link set eth0 mtu 1500")?,
+        set_small_mtu(lab)?,
+        // Nothing needs these ports now.
+        tls.insert_rule("INPUT -p udp --dport 4794 -j DROP")?,
+        tls.insert_rule("INPUT -p tcp --dport 4794 -j DROP")?,
     ];
     let no_sshd = format!("ssh://root@{}", plain.address());
     let output = run(
         lab,
         doctor(lab)?
+            .arg("--encryption=off")
             .args(engines(lab))
             .args([no_sshd, plain.unix()]),
     )?;
@@ -79,7 +134,9 @@ pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
     let _fix = plain.change(fix, &fix.replace("-I", "-D"))?;
     run(
         lab,
-        doctor(lab)?.arg("--mtu=1350").args(&engines(lab)[..SSH]),
+        doctor(lab)?
+            .args(["--encryption=off", "--mtu=1350"])
+            .args(&engines(lab)[..SSH]),
     )?
     .ok()?;
     Ok(())
@@ -121,6 +178,11 @@ pub(crate) fn broken_connection(lab: &Lab) -> Result<()> {
     terminal.finish(3 * WAIT_TIMEOUT)?.ok()?;
     ensure!(objects(lab)? == before, "objects remain on the hosts");
     ends(lab)
+}
+
+fn set_small_mtu(lab: &Lab) -> Result<Change> {
+    lab.host(TLS)
+        .change("ip link set eth0 mtu 1400", "ip link set eth0 mtu 1500")
 }
 
 fn doctor(lab: &Lab) -> Result<Command> {
