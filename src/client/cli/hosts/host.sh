@@ -144,8 +144,10 @@ step_configure() {
     mv $config.new $config
 }
 
-# doctor ENGINE…
+# doctor ENCRYPTION ENGINE…: ENCRYPTION is the cluster's setting. If it is empty, the configuration file decides.
 step_doctor() {
+    [ -z "$1" ] || export FLOTILLA_ENCRYPTION="$1"
+    shift
     "$(installed_program)" doctor --config $config "$@"
 }
 

@@ -1,5 +1,6 @@
 //! `flotilla init`: turns Docker hosts into a cluster.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use flotilla_model::SshTarget;
 use flotilla_model::admin_api::{
-    AddNode, JoinToken, JoinTokenRequest, MANAGERS, NODES, Node, State,
+    AddNode, JoinToken, JoinTokenRequest, MANAGERS, NODES, Node, SETTINGS, State,
 };
 use flotilla_model::parse::pluralize;
 use futures_util::future::try_join_all;
@@ -308,7 +309,13 @@ impl<'a> Run<'a> {
             .iter()
             .map(ToString::to_string)
             .collect();
-        let step: Vec<_> = ["doctor"]
+        // `flotilla settings` does not change the file. A manager that is down cannot be asked, and is started later.
+        let settings: BTreeMap<String, String> = match first.facts.has_manager() {
+            true => first.client().get(SETTINGS).await.unwrap_or_default(),
+            false => BTreeMap::new(),
+        };
+        let encryption = settings.get("encryption").map_or("", String::as_str);
+        let step: Vec<_> = ["doctor", encryption]
             .into_iter()
             .chain(engines.iter().map(String::as_str))
             .collect();
