@@ -14,10 +14,13 @@ use crate::data_plane::traffic::udp_socket;
 use crate::data_plane::workloads::{ECHO, member, reaches, service, task};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The arguments of a doctor or a manager without encryption.
+const PLAIN: &[&str] = &["--encryption=off"];
 
 pub(crate) fn suite() -> Suite {
     let cases = vec![
         case("a_stateful_firewall_passes_no_check", stateful_firewall),
+        case("a_closed_tunnel_port_passes_no_check", closed_tunnel_port),
         case("a_filtered_bridge_passes_no_check", filtered_bridge),
         case("udp_tasks_serve_without_the_health_port", udp_tasks),
         case("a_manager_behind_nat_knows_its_host", behind_nat),
@@ -35,9 +38,12 @@ pub(crate) fn suite() -> Suite {
     Suite::new("hosts", Spec { hosts, keep: false }, cases)
 }
 
-fn doctor(lab: &Lab) -> Result<Output> {
+fn doctor(lab: &Lab, arguments: &[&str]) -> Result<Output> {
     let mut doctor = flotilla::command()?;
-    doctor.arg("doctor").args(lab.hosts().iter().map(Host::tcp));
+    doctor
+        .arg("doctor")
+        .args(arguments)
+        .args(lab.hosts().iter().map(Host::tcp));
     lab.host(0).client().finish(&mut doctor, b"")
 }
 
@@ -49,17 +55,23 @@ fn overlay(lab: &Lab, cluster: &Cluster) -> Result<()> {
 }
 
 /// Checks that the doctor and `network check` name a fault while `rule` is on all hosts, and that traffic passes without it.
-fn is_diagnosed(lab: &Lab, rule: &str, by_doctor: &str, by_check: &str) -> Result<()> {
+fn is_diagnosed(
+    lab: &Lab,
+    arguments: &[&str],
+    rule: &str,
+    by_doctor: &str,
+    by_check: &str,
+) -> Result<()> {
     let rules = lab.hosts().iter().map(|host| host.insert_rule(rule));
     let rules = rules.collect::<Result<Vec<_>>>()?;
-    let report = doctor(lab)?;
+    let report = doctor(lab, arguments)?;
     ensure!(
         report.code == 1 && report.stdout.contains(by_doctor),
         "{}",
         report.stdout
     );
 
-    let cluster = Cluster::over(lab)?;
+    let cluster = Cluster::of(&lab.endpoints(), arguments)?;
     overlay(lab, &cluster)?;
     wait::until_true(by_check, TIMEOUT, || {
         Ok(cluster.flotilla("network check")?.stdout.contains(by_check))
@@ -78,9 +90,28 @@ fn is_diagnosed(lab: &Lab, rule: &str, by_doctor: &str, by_check: &str) -> Resul
     Ok(())
 }
 
+/// Only plain overlays have this problem: two tunnels use the same port, so each one's packets count as replies.
 fn stateful_firewall(lab: &Lab) -> Result<()> {
     let rule = "INPUT -i eth0 -p udp -m conntrack --ctstate NEW -j DROP";
-    is_diagnosed(lab, rule, "FAIL overlay port", "UDP port 4793 is closed")
+    is_diagnosed(
+        lab,
+        PLAIN,
+        rule,
+        "FAIL overlay port",
+        "UDP port 4793 is closed",
+    )
+}
+
+/// UDP 4793 stays open, so a fallback to clear text would pass traffic.
+fn closed_tunnel_port(lab: &Lab) -> Result<()> {
+    let rule = "INPUT -p udp --dport 4794 -j DROP";
+    is_diagnosed(
+        lab,
+        &[],
+        rule,
+        "FAIL overlay port: UDP 4794",
+        "UDP port 4794 is closed",
+    )
 }
 
 /// The switches' own probes pass this firewall.
@@ -96,14 +127,16 @@ fn filtered_bridge(lab: &Lab) -> Result<()> {
     let _filters = lab.hosts().iter().map(filter).collect::<Result<Vec<_>>>()?;
     is_diagnosed(
         lab,
+        &[],
         "DOCKER-USER -i br-+ -o br-+ -j DROP",
         "FAIL overlay: containers on",
         "containers have no connectivity between host1 and host2",
     )
 }
 
+/// With encryption, nodes check each other through the relay instead.
 fn udp_tasks(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+    let cluster = Cluster::of(&lab.endpoints(), PLAIN)?;
     let near = lab.host(0);
     let far = lab.host(1);
     let _filter = far.insert_rule("INPUT -p tcp --dport 4795 -j DROP")?;

@@ -67,9 +67,12 @@ step_prepare() {
 step_init() {
     tar -xf flotilla-client-*-linux-x86_64.tar.gz -C bin --strip-components=1
     flotilla init "${hosts[@]}" --dry-run
-    on "$two" 'iptables -I INPUT -p udp --dport 4793 -j DROP; iptables -I DOCKER-USER -p udp --dport 4793 -j DROP'
-    fails_with 'FAIL overlay port' flotilla init "${hosts[@]}" "${slow[@]}"
-    on "$two" 'iptables -D INPUT -p udp --dport 4793 -j DROP; iptables -D DOCKER-USER -p udp --dport 4793 -j DROP'
+    on "$two" 'iptables -I INPUT -p udp --dport 4794 -j DROP'
+    fails_with 'FAIL overlay port: UDP 4794' flotilla init "${hosts[@]}" "${slow[@]}"
+    on "$two" 'iptables -D INPUT -p udp --dport 4794 -j DROP'
+    # Until its reboot, the ports that only a cluster without encryption needs are closed.
+    on "$two" 'iptables -I INPUT -p udp --dport 4793 -j DROP
+        iptables -I DOCKER-USER -p tcp -m conntrack --ctstate DNAT --ctorigdstport 32768:60999 -j DROP'
     flotilla init "${hosts[@]}" "${slow[@]}"
     prints 'Ready: 3 nodes and 3 managers' flotilla init "${hosts[@]}" --no-doctor
 }

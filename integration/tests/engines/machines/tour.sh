@@ -68,12 +68,12 @@ step_install() {
 # The doctor finds the closed ports, and the manual's commands open them.
 step_doctor() {
     if one 'flotilla doctor --config /etc/flotilla.toml' >report; then return 1; fi
-    [[ $(grep -c 'FAIL overlay port' report) == 2 ]] || { cat report && return 1; }
+    [[ $(grep -cE 'FAIL (overlay port: UDP|relay port: TCP) 4794' report) == 4 ]] || { cat report && return 1; }
     rules=$(sed -n "/^# ufw /{s/^# //;s|10\.0\.0\.0/24|${ONE%.*}.0/24|;s|10\.0\.0\.1 |$ONE |;p}" "$REPOSITORY/docs/start/hosts.md")
     one "$rules"
     two "$rules"
     one 'flotilla doctor --config /etc/flotilla.toml' | tee report
-    [[ $(grep -cE 'ok   (encrypted )?overlay: containers' report) == 4 ]]
+    [[ $(grep -c 'ok   overlay: containers' report) == 2 ]]
     ! grep WARN report | grep -v clock
 }
 
@@ -162,23 +162,18 @@ stack_serves() {
 fetch_from_a_task() { docker exec "$(docker ps -q --filter name=web_site | head -n 1)" wget -qO- site; }
 
 step_overlays() {
-    docker network create -d overlay plain
-    docker network create -d overlay --opt encrypted private
-    for network in plain private; do
-        for node in one two; do
-            docker run -d --name "$network-$node" --hostname "$network-$node" --network $network --restart always \
-                --stop-signal KILL -e "constraint:node==$node" busybox sh -c "$server"
-        done
+    docker network create -d overlay private
+    for node in one two; do
+        docker run -d --name "private-$node" --hostname "private-$node" --network private --restart always \
+            --stop-signal KILL -e "constraint:node==$node" busybox sh -c "$server"
     done
     overlays_carry
 }
 
 overlays_carry() {
-    for network in plain private; do
-        eventually prints "$network-two" docker exec "$network-one" timeout 20 wget -qO- "$network-two"
-        eventually prints "$network-one" docker exec "$network-two" timeout 20 wget -qO- "$network-one"
-        eventually flotilla network check $network
-    done
+    eventually prints private-two docker exec private-one timeout 20 wget -qO- private-two
+    eventually prints private-one docker exec private-two timeout 20 wget -qO- private-one
+    eventually prints 'UDP port 4794' flotilla network check private
 }
 
 # The writer never rests, so each round has to freeze it.
@@ -245,8 +240,8 @@ step_returned() {
 
 # A request outlasts the unit's `TimeoutStopSec`.
 step_long_stop() {
-    docker exec plain-one sh -c 'touch /begun; sleep 45; echo finished' >result &
-    eventually docker exec plain-one test -e /begun
+    docker exec private-one sh -c 'touch /begun; sleep 45; echo finished' >result &
+    eventually docker exec private-one test -e /begun
     one 'systemctl stop flotilla'
     # The CLI then fails to ask for the exit code.
     wait $! || true
@@ -282,6 +277,7 @@ step_upgrade() {
     eventually both_ready
     prints "$(flotilla version | cut -d ' ' -f 2)" flotilla manager ls
     prints 'strategy\W+binpack' flotilla settings
+    eventually prints 'encryption\W+on' flotilla settings
     prints "^$before true 0$" docker inspect -f '{{.Id}} {{.State.Running}} {{.RestartCount}}' old
 }
 
