@@ -1,6 +1,6 @@
 //! `flotilla client-cert`: manages certificates for remote clients.
 
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,7 @@ use crate::address::Target;
 use crate::client::Client;
 use crate::client_cert_text::{instructions, table};
 use crate::command::{Error, with_client};
+use crate::{Environment, private_files};
 
 /// The arguments of `flotilla client-cert`.
 #[derive(Debug, Args)]
@@ -57,7 +58,7 @@ struct Create {
     #[arg(long, conflicts_with = "team")]
     no_team: bool,
 
-    /// Output directory [default: NAME]
+    /// Output directory [default: ~/.local/state/flotilla/certificates/NAME]
     #[arg(short, long, value_name = "DIR")]
     out: Option<PathBuf>,
 
@@ -117,7 +118,11 @@ impl ClientCert {
 impl Create {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let name = self.name.unwrap_or_default();
-        let dir = self.out.unwrap_or_else(|| PathBuf::from(&name));
+        let default = || {
+            let below = format!("certificates/{name}");
+            private_files::default_path(&Environment::of_this_process(), &below, "--out")
+        };
+        let dir = self.out.map_or_else(default, Ok)?;
         let files = TlsFiles::within(&dir);
         let mut all = [&files.ca, &files.certificate, &files.key].into_iter();
         if let Some(existing) = all.find(|file| file.exists()).filter(|_| !self.force) {
@@ -132,13 +137,7 @@ impl Create {
             days: self.days,
         };
         let signed: SignedCertificate = client.post(CERTIFICATES, &request).await?;
-        let mut builder = DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder
-            .recursive(true)
-            .create(&dir)
-            .map_err(|error| cannot_write(&dir, &error))?;
+        private_files::create_directory(&dir)?;
         write(&files.ca, &signed.authority)?;
         write(&files.certificate, &signed.certificate)?;
         write(&files.key, &new.key)?;

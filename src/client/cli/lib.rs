@@ -38,6 +38,7 @@ mod owner;
 mod paths;
 mod plan;
 mod plan_text;
+mod private_files;
 mod progress;
 mod rebalance;
 mod rebalance_text;

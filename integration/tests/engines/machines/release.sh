@@ -161,6 +161,7 @@ step_uninstall() {
     docker run --rm -v data:/data -e constraint:node==vm2 busybox touch /data/file
     fails_with 'use --yes' flotilla uninstall
     flotilla uninstall --yes | tee report
+    grep -q 'Saved a backup in /.*/flotilla/backups/' report
     grep -q 'STOP.*shop_web' report && grep -A 1 'vm2 keeps these volumes' report | grep -qx '  data'
     on "$two" 'docker volume rm data'
     inventory | diff before -

@@ -80,7 +80,7 @@ step_doctor() {
 step_start() {
     # The unit must be able to save the host key itself.
     one 'rm .ssh/known_hosts; systemctl enable --now flotilla'
-    one 'flotilla client-cert alice --role admin >&2; tar -c alice' | tar -x
+    one 'flotilla client-cert alice --role admin --out alice >&2; tar -c alice' | tar -x
     eventually both_ready
     one 'test -s .ssh/known_hosts'
     docker swarm init
@@ -266,7 +266,7 @@ step_upgrade() {
     package last "$LAST_PROGRAM"
     one 'apt-get install -qy --no-install-recommends /tmp/flotilla.deb'
     configure
-    one 'systemctl enable --now flotilla; flotilla client-cert alice --role admin >&2; tar -c alice' | tar -x
+    one 'systemctl enable --now flotilla; flotilla client-cert alice --role admin --out alice >&2; tar -c alice' | tar -x
     eventually both_ready
     flotilla settings strategy=binpack
     before=$(docker run -d --name old --restart always --stop-signal KILL -e constraint:node==one busybox sleep 6000)

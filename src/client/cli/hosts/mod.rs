@@ -29,7 +29,7 @@ use flotilla_runtime::clock;
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::{Environment, docker_contexts};
+use crate::{Environment, docker_contexts, private_files};
 pub(crate) use init::Init;
 pub use package::OwnProgram;
 pub(crate) use record::Record;
@@ -87,7 +87,8 @@ struct Cluster {
     #[arg(short, long, value_name = "NAME")]
     context: Option<String>,
 
-    /// File for the backup of the cluster's state. If it exists, `.1` is appended [default: ./flotilla-backup-TIME]
+    /// File for the backup of the cluster's state. If it exists, `.1` is appended [default:
+    /// ~/.local/state/flotilla/backups/TIME]
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
 }
@@ -117,25 +118,25 @@ impl Cluster {
         )
     }
 
-    fn backup_file(&self) -> PathBuf {
+    fn backup_file(&self) -> io::Result<PathBuf> {
         let default = || {
-            format!(
-                "flotilla-backup-{}",
-                clock::now().strftime("%Y%m%dT%H%M%SZ")
-            )
-            .into()
+            let below = format!("backups/{}", clock::now().strftime("%Y%m%dT%H%M%SZ"));
+            private_files::default_path(&Environment::of_this_process(), &below, "--backup")
         };
-        let mut file = self.backup.clone().unwrap_or_else(default);
+        let mut file = self.backup.clone().map_or_else(default, Ok)?;
         // The backup of an earlier attempt is the better one.
         while file.exists() {
             file.as_mut_os_string().push(".1");
         }
-        file
+        Ok(file)
     }
 }
 
 /// Saves a verified backup, and reports that.
 async fn back_up(client: &Client, file: &std::path::Path, out: &mut dyn Write) -> Result<()> {
+    if let Some(directory) = file.parent() {
+        private_files::create_directory(directory)?;
+    }
     let saved = crate::backup::save(client, file).await;
     saved.context("the backup has failed, so nothing was changed")?;
     let file = file.display();

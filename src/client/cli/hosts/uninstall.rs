@@ -68,7 +68,7 @@ impl Uninstall {
             }
             check_one_cluster(hosts.iter().map(|it| &it.facts))?;
             let contents = self.read(&hosts, out).await?;
-            let file = self.cluster.backup_file();
+            let file = self.cluster.backup_file()?;
             if !self
                 .consent
                 .confirm(&plan(&hosts, contents.as_ref(), &file), true, out)?

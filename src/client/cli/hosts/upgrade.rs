@@ -75,7 +75,7 @@ impl Upgrade {
                 })
             };
             let steps = hosts.iter().map(step).collect::<Result<Vec<_>>>()?;
-            let file = self.cluster.backup_file();
+            let file = self.cluster.backup_file()?;
             let mut plan = vec![format!("Save a backup in {}", file.display())];
             plan.extend(steps.iter().map(|Step { host, package }| {
                 format!(
