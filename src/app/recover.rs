@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use flotilla_peers::storage::recovery::{self, RecoveryPlan};
 
-use crate::restore::summarize;
+use crate::restore::{SUSPENSION, summarize};
 
 /// The arguments of `flotilla recover`.
 #[derive(Debug, Args)]
@@ -28,7 +28,8 @@ Examples:
   Recover with this machine's manager:
     systemctl stop flotilla
     flotilla recover --data /var/lib/flotilla
-    systemctl start flotilla";
+    systemctl start flotilla
+    flotilla manager confirm-restore";
 
 impl Recover {
     /// Prints the consequences, prompts for confirmation and recovers.
@@ -45,8 +46,10 @@ impl Recover {
         let _ = write!(
             out,
             "This manager is the only one now. The previous log is in {}.\n\n\
-             Start it, then join other managers to it:\n  \
-             flotilla serve --data {data}\n  \
+             Start it:\n  \
+             flotilla serve --data {data}\n\n\
+             {SUSPENSION}\n\
+             Then join other managers to it:\n  \
              flotilla manager token\n",
             copy.display()
         );

@@ -27,7 +27,15 @@ volumes, settings and certificates. Objects created after the backup are discove
 Examples:
   Restore on a new machine:
     flotilla restore /root/flotilla-2027-01-31 --data /var/lib/flotilla
-    systemctl start flotilla";
+    systemctl start flotilla
+    flotilla manager confirm-restore";
+
+/// The last step of a restore or a recovery.
+pub(super) const SUSPENSION: &str = "\
+Certificates, accounts other than root, and grants are suspended, because they may have been withdrawn since.
+Once the manager runs, review and confirm them on this host:
+  flotilla manager confirm-restore
+";
 
 impl Restore {
     /// Restores the backup and prints a summary.
@@ -40,7 +48,7 @@ impl Restore {
             out,
             "{data} has the cluster as it was at {}: {}.\n\n\
              Make sure that no other manager of this cluster runs or will run again, and start this one:\n  \
-             flotilla serve --data {data}\n",
+             flotilla serve --data {data}\n\n{SUSPENSION}",
             contents.until.strftime("%Y-%m-%d %H:%M:%S UTC"),
             summarize(&contents),
         );

@@ -62,6 +62,7 @@ impl LocalProxy {
         let session = Session {
             visitor,
             expires: Timestamp::MAX,
+            stamp: [0; 2],
         };
         let random = LinkSecrets {
             token: clock::random_bytes(),

@@ -3,13 +3,18 @@
 use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{self, JoinToken, JoinTokenRequest, MANAGERS, ManagerRole};
+use flotilla_model::admin_api::{
+    self, CREDENTIALS, Credentials, JoinToken, JoinTokenRequest, KeyRotation, MANAGERS, ManagerRole,
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::Environment;
 use crate::address::Target;
 use crate::client::Client;
 use crate::command::{Error, with_client};
+use crate::hosts::{Consent, Record, revoke_ssh_keys};
 use crate::node_table::aligned;
+use crate::rotate_keys::{ensure_rotated, safe_rotation};
 
 /// Length of the abbreviated IDs in the list.
 const ID_DIGITS: usize = 12;
@@ -36,7 +41,7 @@ enum Command {
         #[arg(long)]
         rotate: bool,
     },
-    /// Remove managers permanently. To rejoin, a manager needs an empty data directory
+    /// Remove managers permanently, and replace the cluster's keys. To rejoin, a manager needs an empty data directory
     #[command(visible_alias = "remove")]
     Rm {
         /// Manager addresses or ID prefixes
@@ -48,6 +53,11 @@ enum Command {
     },
     /// Transfer leadership to another manager
     StepDown,
+    /// List the credentials that are suspended after a restore or recovery, and bring them back
+    ///
+    /// First withdraw those that must not return, with `flotilla client-cert revoke`, `flotilla user rm` or
+    /// `flotilla team update --allow-rm`. The command also replaces the cluster's keys, to lock the former managers out.
+    ConfirmRestore(Consent),
 }
 
 const EXAMPLES: &str = "\
@@ -78,6 +88,7 @@ impl Manager {
                 Ok(())
             }
             Command::Rm { managers, force } => remove(&managers, force, client, out).await,
+            Command::ConfirmRestore(consent) => confirm_restore(&consent, client, out).await,
             Command::StepDown => {
                 let path = format!("{MANAGERS}/step-down");
                 Ok(client.post_empty(&path).await?)
@@ -92,6 +103,9 @@ async fn remove(
     client: &Client,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
+    let client = &client.with_long_timeout();
+    let before: Vec<admin_api::Manager> = client.get(MANAGERS).await?;
+    let rotation = safe_rotation(client).await;
     let mut failed = Vec::new();
     for name in managers {
         let path = utf8_percent_encode(name, NON_ALPHANUMERIC);
@@ -101,16 +115,53 @@ async fn remove(
             Err(error) => failed.push(error),
         }
     }
-    if failed.len() < managers.len() {
-        writeln!(
-            io::stderr(),
-            "A removed manager still has the cluster's keys: `flotilla rotate-keys` replaces them."
-        )?;
+    if failed.len() == managers.len() {
+        return Err(Error::Some(failed));
     }
-    match failed.len() {
-        0 => Ok(()),
-        _ => Err(Error::Some(failed)),
+    let locked_out = lock_out(&before, rotation, client).await;
+    if failed.is_empty() {
+        return locked_out;
     }
+    if let Err(error) = locked_out {
+        writeln!(io::stderr(), "{error}")?;
+    }
+    Err(Error::Some(failed))
+}
+
+/// Ends the access of the managers that have left since `before`.
+async fn lock_out(
+    before: &[admin_api::Manager],
+    rotation: Option<KeyRotation>,
+    client: &Client,
+) -> Result<(), Error> {
+    let out = &mut io::stderr();
+    let rotated = ensure_rotated(client, rotation, out).await;
+    let record = Record::of(client.address(), &Environment::of_this_process());
+    if let Some(record) = record.map_err(crate::client::Error::from)? {
+        let after: Vec<admin_api::Manager> = client.get(MANAGERS).await?;
+        let revoked = revoke_ssh_keys(&record, (before, &after), out).await;
+        revoked.map_err(Error::Failed)?;
+    }
+    rotated
+}
+
+async fn confirm_restore(
+    consent: &Consent,
+    client: &Client,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let credentials: Credentials = client.get(CREDENTIALS).await?;
+    let Some(suspended) = credentials.suspended else {
+        return Ok(writeln!(out, "No credentials are suspended.")?);
+    };
+    let mut plan = Vec::from_iter(suspended.iter().map(|it| format!("Bring back {it}")));
+    plan.push("Replace the cluster's keys and the join token".to_owned());
+    if !consent.confirm(&plan, true, out).map_err(Error::Failed)? {
+        return Ok(());
+    }
+    let path = format!("{CREDENTIALS}/confirm");
+    client.with_long_timeout().post_empty(&path).await?;
+    ensure_rotated(client, None, out).await
 }
 
 fn table(all: &[admin_api::Manager]) -> String {

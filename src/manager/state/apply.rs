@@ -93,6 +93,10 @@ impl Cluster {
                 fingerprint,
             )),
             Command::RotateKeys(new) => crate::key_rotations::rotate(self, new),
+            Command::ExposeKeys { generation } => {
+                Ok(crate::credentials::expose_keys(self, generation))
+            }
+            Command::ConfirmRestore => Ok(crate::credentials::confirm_restore(self)),
             Command::StepTeam { step } => teams::step(self, step),
             Command::SetUser { user } => crate::users::set(self, user),
             Command::SignOut { session, expires } => {

@@ -40,18 +40,24 @@ impl Cluster {
         self.certificates.get(&serial)
     }
 
-    /// Returns true if the certificate is recorded and not revoked.
+    /// Returns true if the certificate is recorded, and neither revoked nor suspended.
     pub fn admits(&self, serial: Serial) -> bool {
-        let known = self.certificates.get(&serial);
-        known.is_some_and(|certificate| certificate.revoked.is_none())
+        !self.is_revoked(serial) && !self.is_suspended(serial)
     }
 
-    /// Returns true if a certificate that one of the CAs has signed is the one on record, and not revoked.
+    /// Returns true if the certificate is revoked or unknown.
+    pub fn is_revoked(&self, serial: Serial) -> bool {
+        let known = self.certificates.get(&serial);
+        known.is_none_or(|certificate| certificate.revoked.is_some())
+    }
+
+    /// Returns true if a certificate that one of the CAs has signed is the one on record, and not revoked. A suspended
+    /// one passes, so that its client can be told why its requests are refused.
     pub fn admits_certificate(&self, serial: Serial, fingerprint: Digest) -> bool {
         let recorded = self
             .certificate(serial)
             .and_then(|it| it.access.fingerprint);
-        self.admits(serial) && recorded.is_none_or(|it| it == fingerprint)
+        !self.is_revoked(serial) && recorded.is_none_or(|it| it == fingerprint)
     }
 
     /// Returns these certificates, those that were issued with them, and so on.

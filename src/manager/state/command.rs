@@ -73,6 +73,13 @@ pub enum Command {
     },
     /// Switches to a new cluster key and CA.
     RotateKeys(crate::NewKeys),
+    /// Records that the keys must be rotated, unless that has happened since.
+    ExposeKeys {
+        /// The generation of the keys.
+        generation: usize,
+    },
+    /// Ends the suspension of the credentials that a restore has brought back.
+    ConfirmRestore,
     /// Changes a team.
     StepTeam {
         /// The change.

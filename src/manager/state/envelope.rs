@@ -43,6 +43,8 @@ pub(crate) const DEPLOYS: u32 = 12;
 pub(crate) const REVISIONS: u32 = 13;
 /// The feature level at which an upgraded cluster switches to encryption.
 pub(crate) const ENCRYPTION: u32 = 14;
+/// The feature level that adds suspended credentials, exposed keys, and the key of the state in the repository.
+pub(crate) const CREDENTIALS: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +98,8 @@ impl Command {
             *level
         } else if matches!(self, Self::Encrypt { .. }) {
             ENCRYPTION
+        } else if matches!(self, Self::ConfirmRestore | Self::ExposeKeys { .. }) {
+            CREDENTIALS
         } else {
             1
         }

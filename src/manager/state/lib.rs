@@ -18,6 +18,7 @@ mod certificates;
 pub mod changes;
 mod command;
 pub mod connections;
+mod credentials;
 pub mod deferred;
 mod deploys;
 mod encryption;
@@ -91,6 +92,7 @@ pub use certificates::Authority;
 pub use command::{
     Command, ImageRemoval, Keep, Move, MoveReason, NewCreateSpec, NewVolume, Reservation, Settings,
 };
+pub use credentials::Suspension;
 pub use deferred::DeferredJob;
 pub use deploys::{DeployStep, Participant};
 use envelope::{
@@ -176,6 +178,7 @@ pub struct Cluster {
     certificates: OrdMap<Serial, Arc<ClientCertificate>>,
     teams: OrdMap<TeamName, teams::TeamRecord>,
     users: OrdMap<ClientName, User>,
+    credentials: Arc<credentials::Credentials>,
     /// The dashboard sessions that were ended early, until they would have expired.
     signed_out: OrdMap<Digest, Timestamp>,
     audit_marks: OrdMap<ManagerId, AuditMark>,

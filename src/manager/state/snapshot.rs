@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use raft_store::RestoreError;
 use serde::{Deserialize, Serialize};
 
+use crate::credentials::Credentials;
 use crate::envelope::FEATURE_LEVEL;
 use crate::index::Index;
 use crate::monitoring::StoredMonitoring;
@@ -80,6 +81,8 @@ struct SnapshotRef<'a> {
     teams: Vec<&'a TeamRecord>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     users: Vec<&'a User>,
+    #[serde(skip_serializing_if = "Credentials::is_default")]
+    credentials: &'a Credentials,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     signed_out: Vec<(&'a Digest, &'a Timestamp)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -146,6 +149,8 @@ struct Snapshot {
     teams: Vec<TeamRecord>,
     #[serde(default)]
     users: Vec<User>,
+    #[serde(default)]
+    credentials: Credentials,
     #[serde(default)]
     signed_out: Vec<(Digest, Timestamp)>,
     #[serde(default)]
@@ -277,6 +282,7 @@ impl Cluster {
                 .into_iter()
                 .map(|it| (it.name.clone(), it))
                 .collect(),
+            credentials: Arc::new(read.credentials),
             signed_out: read.signed_out.into_iter().collect(),
             audit_marks: read.audit_marks.into_iter().collect(),
             listeners: read.listeners.into_iter().collect(),
@@ -349,6 +355,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         certificates: cluster.certificates.values().map(Arc::as_ref).collect(),
         teams: cluster.teams.values().collect(),
         users: cluster.users.values().collect(),
+        credentials: &cluster.credentials,
         signed_out: cluster.signed_out.iter().collect(),
         audit_marks: cluster.audit_marks.iter().collect(),
         listeners: cluster.listeners.iter().collect(),

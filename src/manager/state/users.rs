@@ -4,7 +4,7 @@
 
 use flotilla_model::{ClientName, TeamName, User};
 
-use crate::{Change, Cluster, Refusal};
+use crate::{Change, Cluster, Refusal, credentials};
 
 impl Cluster {
     /// Returns all users by name, including removed ones.
@@ -22,8 +22,16 @@ pub(super) fn set(cluster: &mut Cluster, user: User) -> Result<Change, Refusal> 
     if let Some(team) = &user.team {
         cluster.team(team)?;
     }
-    cluster.users.insert(user.name.clone(), user);
+    credentials::confirm_user(cluster, &user.name);
+    put(cluster, user);
     Ok(Change::Team)
+}
+
+fn put(cluster: &mut Cluster, user: User) {
+    if cluster.user(&user.name) != Some(&user) {
+        credentials::end_sessions(cluster, &user.name);
+    }
+    cluster.users.insert(user.name.clone(), user);
 }
 
 /// Removes the members of a team, so that they do not join a later team of that name.
@@ -34,8 +42,6 @@ pub(super) fn remove_members(cluster: &mut Cluster, team: &TeamName) {
     for name in members.map(|user| user.name.clone()).collect::<Vec<_>>() {
         let role = None;
         let team = None;
-        cluster
-            .users
-            .insert(name.clone(), User { name, role, team });
+        put(cluster, User { name, role, team });
     }
 }

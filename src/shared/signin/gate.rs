@@ -44,6 +44,9 @@ pub struct Session {
     pub visitor: Visitor,
     /// The end of the session.
     pub expires: Timestamp,
+    /// A value of the cluster's state from when the session began. The session ends once the state has another.
+    #[serde(default)]
+    pub stamp: [u64; 2],
 }
 
 impl Session {

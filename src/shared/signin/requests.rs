@@ -29,8 +29,8 @@ pub struct Visitor {
     pub role: Role,
     /// The certificate of the client that created the link. Revoking it ends the session.
     pub certificate: Option<Serial>,
-    /// The account on the manager's host that created the link, unless it is always an admin. The session ends if it loses
-    /// the role.
+    /// The account on the manager's host that created the link, unless it is always an admin. The session ends if its
+    /// rights change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
 }

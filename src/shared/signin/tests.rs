@@ -53,6 +53,7 @@ fn link(gate: &mut Gate, seed: u8) -> String {
         &Session {
             visitor,
             expires: minute(60),
+            stamp: [0; 2],
         },
         &random,
         minute(0),

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use flotilla_model::admin_api::{self, State};
-use integration::client::Docker;
+use integration::client::{Docker, Output};
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
 use integration::managers::{Managers, SETTLE_TIMEOUT, address};
@@ -52,6 +52,7 @@ pub(crate) fn losses(lab: &Lab) -> Result<()> {
     without_leader(&managers)?;
     recover(&mut managers)?;
     goes_on(managers.manager(1), &before)?;
+    confirm_credentials(lab, &managers, &dir.path().join("alice"))?;
 
     managers.kill(1)?;
     let data = dir.path().join("data");
@@ -167,7 +168,11 @@ fn remove_first(lab: &Lab, managers: &mut Managers<'_>) -> Result<()> {
     has(&managers.flotilla(1, "manager ls")?.ok()?, &first)?;
     managers.kill(0)?;
     managers.leader()?;
-    has(&managers.flotilla(1, &remove)?.ok()?, &first)?;
+    let token = managers.flotilla(1, "manager token")?.ok()?;
+    let removed = managers.flotilla(1, &remove)?;
+    has(&removed.stderr, "Replaced the encryption key")?;
+    has(&removed.ok()?, &first)?;
+    ensure!(managers.flotilla(1, "manager token")?.ok()? != token);
     until_listed(managers, &["leader", "voter"])
 }
 
@@ -193,12 +198,31 @@ fn certify_at_survivor(lab: &Lab, managers: &Managers<'_>, dir: &Path) -> Result
             &format!("client-cert alice --role admin --out {}", dir.display()),
         )?
         .ok()?;
-    let docker = Docker::new(&format!("tcp://{}", address(lab.host(2))))?;
+    has(&list_over_tls(lab, 2, dir)?.ok()?, "web")
+}
+
+/// The certificate in `dir` works again only after the confirmation.
+fn confirm_credentials(lab: &Lab, managers: &Managers<'_>, dir: &Path) -> Result<()> {
+    let confirm = "manager confirm-restore";
+    has(&list_over_tls(lab, 1, dir)?.error_text()?, confirm)?;
+    wait::until("the problem", SETTLE_TIMEOUT, || {
+        has(&managers.flotilla(1, "status")?.stdout, confirm).map(Some)
+    })?;
+    has(&managers.flotilla(1, confirm)?.error_text()?, "--yes")?;
+    has(&list_over_tls(lab, 1, dir)?.error_text()?, "suspended")?;
+    let confirmed = managers.flotilla(1, &format!("{confirm} --yes"))?.ok()?;
+    has(&confirmed, "Bring back certificate alice")?;
+    has(&confirmed, "Replaced the encryption key")?;
+    has(&list_over_tls(lab, 1, dir)?.ok()?, "web")
+}
+
+fn list_over_tls(lab: &Lab, manager: usize, dir: &Path) -> Result<Output> {
+    let docker = Docker::new(&format!("tcp://{}", address(lab.host(manager))))?;
     let mut command = docker.command()?;
     command
         .env("DOCKER_CERT_PATH", dir)
         .args(["--tlsverify", "ps"]);
-    has(&docker.finish(&mut command, b"")?.ok()?, "web")
+    docker.finish(&mut command, b"")
 }
 
 /// A machine that cannot reach an engine joins with the printed command only if `--force` is added.

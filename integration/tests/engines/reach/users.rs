@@ -201,5 +201,10 @@ pub(super) fn sign_in(lab: &Lab) -> Result<()> {
             || Ok(waiting.is_finished()),
         )
     })?;
-    fails("docker ps", "the account guest has no role")
+    fails("docker ps", "the account guest has no role")?;
+
+    // The session from before does not return with the rights.
+    manager.ok("user add guest --role admin")?;
+    run("docker ps")?.ok()?;
+    contains(&run(&page)?.ok()?, "You are not signed in")
 }

@@ -12,7 +12,7 @@ use crate::address::{Address, Origin};
 use crate::client::Client;
 use crate::environment::ROOT_SOCKET;
 
-const SCRIPT: &str = include_str!("host.sh");
+pub(super) const SCRIPT: &str = include_str!("host.sh");
 
 /// What a host has, as `host.sh` prints it.
 #[derive(Debug, Clone, Default)]

@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2317,SC2016  # The steps are called by name, and backticks are text.
 # The steps that `flotilla init`, `upgrade` and `uninstall` run on a host: `sh -c SCRIPT sh STEP [ARGUMENT…]`.
-# Each step can be repeated. The first three run as the user who has logged in, and the others as root.
+# Each step can be repeated. The first four run as the user who has logged in, and the others as root.
 set -eu
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:$PATH
 config=/etc/flotilla.toml data=/var/lib/flotilla access=/etc/flotilla/ssh staged=/var/cache/flotilla-staged
@@ -63,6 +63,13 @@ step_authorize() {
 
 step_revoke() {
     without ~/.ssh/authorized_keys -F " $comment"
+}
+
+# revoke_managers ADDRESS…
+step_revoke_managers() {
+    for owner; do
+        without ~/.ssh/authorized_keys -wF "$comment$owner"
+    done
 }
 
 step_describe_manager() {

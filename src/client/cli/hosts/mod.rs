@@ -6,6 +6,7 @@
 //! | `host` | a host's facts, and the steps of `host.sh` |
 //! | `package` | finds the program that a host gets |
 //! | `record` | the Docker context, which remembers the hosts |
+//! | `manager_keys` | takes the ssh keys of removed managers off the hosts |
 //! | `layout` | decides what `init` does |
 //!
 //! **Invariant**: each command decides from what the hosts have now, so it can be repeated after any failure.
@@ -13,6 +14,7 @@
 mod host;
 mod init;
 mod layout;
+mod manager_keys;
 mod package;
 mod record;
 mod ssh;
@@ -31,6 +33,7 @@ use crate::address::Target;
 use crate::client::Client;
 use crate::{Environment, docker_contexts, private_files};
 pub(crate) use init::Init;
+pub(crate) use manager_keys::revoke_ssh_keys;
 pub use package::OwnProgram;
 pub(crate) use record::Record;
 pub(crate) use ssh::{LOST_CONNECTION, Ssh};
@@ -39,7 +42,7 @@ pub(crate) use upgrade::Upgrade;
 
 /// The options that decide whether a plan is carried out.
 #[derive(Debug, Args)]
-struct Consent {
+pub(crate) struct Consent {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -52,7 +55,12 @@ struct Consent {
 impl Consent {
     /// Prints a plan, and returns true if it should be carried out. Without a terminal, only a destructive plan needs
     /// `--yes`.
-    fn confirm(&self, plan: &[String], is_destructive: bool, out: &mut dyn Write) -> Result<bool> {
+    pub(crate) fn confirm(
+        &self,
+        plan: &[String],
+        is_destructive: bool,
+        out: &mut dyn Write,
+    ) -> Result<bool> {
         writeln!(out, "Plan:")?;
         plan.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
         if self.yes || self.dry_run {

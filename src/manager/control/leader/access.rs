@@ -28,6 +28,17 @@ impl Core {
         self.commit_access(Command::RotateJoinToken { generation }, caller)
     }
 
+    /// Ends the suspension of restored credentials.
+    pub fn confirm_restore(&self, caller: Caller) -> Committing<'_> {
+        self.commit_access(Command::ConfirmRestore, caller)
+    }
+
+    /// Records that the current keys must be rotated.
+    pub fn expose_keys(&self, caller: Caller) -> Committing<'_> {
+        let generation = self.cluster().key_rotations().len();
+        self.commit_access(Command::ExposeKeys { generation }, caller)
+    }
+
     /// Ends a dashboard session on all managers.
     pub fn sign_out(&self, session: Digest, expires: Timestamp, caller: Caller) -> Committing<'_> {
         self.commit_access(Command::SignOut { session, expires }, caller)

@@ -32,11 +32,17 @@ impl Account {
 
 /// Returns true if some account is not an admin.
 pub fn are_restricted(cluster: &Cluster) -> bool {
-    cluster.policy().refuses_unlisted_users || cluster.users().next().is_some()
+    !admits_unlisted(cluster) || cluster.suspension().is_some()
+}
+
+/// Returns true if an account that is no user is an admin, unless it is suspended.
+pub(super) fn admits_unlisted(cluster: &Cluster) -> bool {
+    !cluster.policy().refuses_unlisted_users && cluster.users().next().is_none()
 }
 
 /// Returns the rights of an account.
 pub fn caller_of(cluster: &Cluster, account: &Account) -> Result<Caller, ApiError> {
+    super::suspension::check_account(cluster, account)?;
     let user = match account {
         Account::Privileged => return Ok(Caller::local()),
         Account::Unknown if are_restricted(cluster) => {
@@ -57,7 +63,7 @@ pub fn caller_of(cluster: &Cluster, account: &Account) -> Result<Caller, ApiErro
             team: team.clone(),
             ..Caller::client(name)
         }),
-        None if !are_restricted(cluster) => Ok(Caller::local()),
+        None if admits_unlisted(cluster) => Ok(Caller::local()),
         Some(_) | None => Err(ApiError::forbidden(format!(
             "the account {0} has no role in this cluster: an admin, or root on a manager's host, can give it one with \
              `flotilla user add {0} --role ROLE`",

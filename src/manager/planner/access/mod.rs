@@ -3,6 +3,7 @@
 //! | module | decides |
 //! | --- | --- |
 //! | [`accounts`] | which role an account on a manager's host has |
+//! | [`suspension`] | which credentials wait for a confirmation after a restore |
 //! | [`roles`] | which routes a role may use |
 //! | [`redaction`] | what is hidden from a response |
 //! | [`operator`] | which changes count as scaling and restarting |
@@ -48,6 +49,7 @@ mod schema;
 pub mod service;
 mod shapes;
 pub mod subject;
+pub mod suspension;
 pub mod team_images;
 pub mod teams;
 #[cfg(test)]

@@ -13,9 +13,11 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     BACKUP_STALE, CERTIFICATE_EXPIRING, CONTAINER_LOOP, CRASH_LOOP, Condition, DISK_FILLING,
-    MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL, QUORUM_AT_RISK, REPLICA_STALE, ROLLBACK,
-    Rule, TASK_PENDING, UPDATE_PAUSED, VOLUME_PROBLEM,
+    KEYS_EXPOSED, MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL, QUORUM_AT_RISK,
+    REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, TASK_PENDING, UPDATE_PAUSED,
+    VOLUME_PROBLEM,
 };
+use crate::access::suspension;
 use crate::view::View;
 
 /// How long an alert about a single event, such as a rollback, stays active.
@@ -73,12 +75,29 @@ pub fn conditions(view: &View<'_>, facts: &Facts) -> Vec<Condition> {
     findings.containers(&facts.oom_kills);
     facts.volumes.iter().for_each(|it| findings.volume(it));
     findings.certificates(&facts.certificates);
+    findings.credentials();
     findings.found
 }
 
 impl Findings<'_> {
     fn add(&mut self, rule: Rule, object: (&str, &str), message: &str) {
         self.found.push(rule.about(object, message, self.view.now));
+    }
+
+    fn credentials(&mut self) {
+        let view = self.view;
+        let object = ("cluster", view.settings.cluster_name.as_str());
+        if view.cluster.suspension().is_some() {
+            let message = format!(
+                "certificates, accounts and grants are suspended since the managers were restored: {}",
+                suspension::REMEDY
+            );
+            self.add(RESTORE_UNCONFIRMED, object, &message);
+        } else if view.cluster.are_keys_exposed() {
+            let message =
+                "a former manager may have the cluster's keys: run `flotilla rotate-keys`";
+            self.add(KEYS_EXPOSED, object, message);
+        }
     }
 
     fn managers(&mut self, managers: &[Manager]) {

@@ -65,6 +65,9 @@ const BACKUP_STALE: Rule = rule("BackupStale", true, 0, 5);
 const REPLICA_STALE: Rule = rule("ReplicaStale", true, 60, 5);
 const VOLUME_PROBLEM: Rule = rule("VolumeProblem", true, 60, 5);
 const CERTIFICATE_EXPIRING: Rule = rule("CertificateExpiring", false, 0, 5);
+const RESTORE_UNCONFIRMED: Rule = rule("RestoreUnconfirmed", true, 0, 0);
+/// The removal of a manager exposes the keys until it has rotated them.
+const KEYS_EXPOSED: Rule = rule("KeysExposed", true, 5, 0);
 
 /// Something that is wrong now.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -195,3 +195,13 @@ fn a_message_cannot_mention_people_in_slack() {
         "[FIRING] NodeLost (critical) in test: &lt;!channel&gt; &amp; co"
     );
 }
+
+#[test]
+fn a_restore_needs_a_confirmation_and_then_new_keys() {
+    let mut world = world();
+    let facts = Facts::default();
+    world.cluster.suspend_credentials(1);
+    assert_eq!(found(&world, &facts), ["RestoreUnconfirmed test"]);
+    world.apply(Command::ConfirmRestore);
+    assert_eq!(found(&world, &facts), ["KeysExposed test"]);
+}

@@ -78,7 +78,7 @@ const OWN: [(&str, &str); 8] = [
          DELETE nodes/x, POST nodes/x/endpoint, POST nodes/x/confirm-lost, POST rebalance, POST settings, \
          POST volumes/x/move, DELETE volumes/x/move, POST volumes/x/protect, POST volumes/x/backup, \
          POST volumes/x/restore, POST volumes/x/promote, GET repository, POST repository, DELETE repository, \
-         POST image-gc, POST keys/rotate, POST managers/token, POST managers/step-down, DELETE managers/x, POST teams, POST teams/x/update, DELETE teams/x, \
+         POST image-gc, POST keys/rotate, GET credentials, POST credentials/confirm, POST managers/token, POST managers/step-down, DELETE managers/x, POST teams, POST teams/x/update, DELETE teams/x, \
          POST owners, GET users, POST users, DELETE users/x",
     ),
 ];

@@ -89,6 +89,8 @@ pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> 
         O::Backup => change("cluster.backup", none),
         O::JoinToken => change("manager.token", none),
         O::RotateKeys => change("cluster.rotate_keys", none),
+        O::Credentials => Action::read("credential.list", Administer, none),
+        O::ConfirmRestore => change("cluster.confirm_restore", none),
         O::StepDown => change("manager.step_down", none),
         O::RemoveManager(manager) => change("manager.remove", manager),
         O::CreateTeam => change("team.create", none)

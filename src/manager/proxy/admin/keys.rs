@@ -1,16 +1,47 @@
-//! Rotates the cluster's keys.
+//! Rotates the cluster's keys, and confirms restored credentials.
 
 use std::collections::BTreeSet;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{KeyRotation, KeyRotationRequest};
+use flotilla_model::admin_api::{Credentials, KeyRotation, KeyRotationRequest};
+use flotilla_planner::access::suspension;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, protection};
+use http::StatusCode;
 
 use super::managers::{managers, member_error};
 use crate::Proxy;
 use crate::forward::reply::{self, Outcome, from_manager};
+
+/// Lists the suspended credentials, and reports whether the keys need a rotation.
+pub(super) fn credentials(proxy: &Proxy) -> Outcome {
+    let cluster = proxy.manager.cluster();
+    let is_safe = cluster.tracks_credentials()
+        && !cluster.are_keys_exposed()
+        && !cluster.key_rotations().is_empty();
+    reply::ok_json(&Credentials {
+        suspended: (cluster.suspension()).map(|_| suspension::list(&cluster, clock::now())),
+        rotation: is_safe.then(|| describe(&cluster, Vec::new())),
+    })
+}
+
+/// Ends the suspension after a restore, and locks the former managers out.
+pub(super) async fn confirm_restore(proxy: &Proxy, caller: Caller) -> Outcome {
+    let confirmed = proxy.manager.core.confirm_restore(caller.clone()).await;
+    confirmed.map_err(from_manager)?;
+    if proxy.manager.cluster().are_keys_exposed() {
+        try_to_rotate(proxy, caller).await;
+    }
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+/// Rotates the keys after a change that has succeeded either way. If they stay exposed, an alert reports that.
+pub(super) async fn try_to_rotate(proxy: &Proxy, caller: Caller) {
+    if let Err(error) = rotate(proxy, KeyRotationRequest::default(), caller).await {
+        tracing::warn!(error = error.message, "failed to rotate the cluster's keys");
+    }
+}
 
 /// Replaces the cluster key, with all that is derived from it, and the CA.
 pub(super) async fn rotate(proxy: &Proxy, request: KeyRotationRequest, caller: Caller) -> Outcome {
@@ -42,15 +73,18 @@ pub(super) async fn rotate(proxy: &Proxy, request: KeyRotationRequest, caller: C
         generation = pending.generation,
         "rotated the cluster's keys"
     );
-    let cluster = core.cluster();
+    reply::ok_json(&describe(&core.cluster(), unconfirmed))
+}
+
+fn describe(cluster: &Cluster, unconfirmed: Vec<String>) -> KeyRotation {
     let outdated = cluster.outdated_certificates(clock::now());
     let clients: BTreeSet<_> = outdated.map(|it| it.name.to_string()).collect();
-    reply::ok_json(&KeyRotation {
-        generation: pending.generation,
+    KeyRotation {
+        generation: cluster.key_rotations().len(),
         unconfirmed,
         clients_to_renew: clients.into_iter().collect(),
-        not_replaced: not_replaced(&cluster),
-    })
+        not_replaced: not_replaced(cluster),
+    }
 }
 
 /// Lists the credentials that others have issued.

@@ -41,10 +41,15 @@ pub(super) async fn step_down(proxy: &Proxy) -> Outcome {
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
-/// Removes a manager by address or ID prefix.
-pub(super) async fn remove(proxy: &Proxy, manager: &str, force: bool) -> Outcome {
+/// Removes a manager by address or ID prefix, and replaces the keys that it has.
+pub(super) async fn remove(proxy: &Proxy, manager: &str, force: bool, caller: Caller) -> Outcome {
     let removed = managers(proxy)?.remove(manager, force).await;
     removed.map_err(member_error)?;
+    if proxy.manager.cluster().tracks_credentials() {
+        let exposed = proxy.manager.core.expose_keys(caller.clone()).await;
+        exposed.map_err(from_manager)?;
+    }
+    super::keys::try_to_rotate(proxy, caller).await;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 

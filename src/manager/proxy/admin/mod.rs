@@ -257,9 +257,17 @@ async fn perform(
         Operation::RotateKeys => {
             Box::pin(keys::rotate(proxy, requests::read_json(body)?, caller)).await
         }
+        Operation::Credentials => keys::credentials(proxy),
+        Operation::ConfirmRestore => Box::pin(keys::confirm_restore(proxy, caller)).await,
         Operation::StepDown => managers::step_down(proxy).await,
         Operation::RemoveManager(manager) => {
-            managers::remove(proxy, &manager, query.bool("force")).await
+            Box::pin(managers::remove(
+                proxy,
+                &manager,
+                query.bool("force"),
+                caller,
+            ))
+            .await
         }
         Operation::Remove(node) => {
             let found = find(proxy, &node);

@@ -42,6 +42,8 @@ pub(super) enum Operation {
     Managers,
     JoinToken,
     RotateKeys,
+    Credentials,
+    ConfirmRestore,
     StepDown,
     RemoveManager(String),
     Networks,
@@ -109,6 +111,10 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
     }
     match (method.as_str(), path) {
         ("POST", admin_api::ROTATE_KEYS) => return Some(Operation::RotateKeys),
+        ("GET", admin_api::CREDENTIALS) => return Some(Operation::Credentials),
+        ("POST", _) if path.strip_suffix("/confirm") == Some(admin_api::CREDENTIALS) => {
+            return Some(Operation::ConfirmRestore);
+        }
         ("POST", admin_api::OWNERS) => return Some(Operation::SetOwner),
         ("GET", admin_api::AUDIT) => return Some(Operation::Audit),
         ("GET", admin_api::ALERTS) => return Some(Operation::Alerts),

@@ -140,7 +140,7 @@ impl Team {
         request: Request<Incoming>,
     ) -> Result<Reply, Notice> {
         let (mut parts, body) = request.into_parts();
-        let session = self.admit(&mut parts)?;
+        let session = self.admit(proxy, &mut parts)?;
         if !is_valid(proxy, &session) {
             return Err(Notice::NotSignedIn(SignIn::Team));
         }
@@ -161,10 +161,12 @@ impl Team {
         matches!(self.admission, Admission::Links { .. })
     }
 
-    fn admit(&self, parts: &mut Parts) -> Result<Session, Notice> {
+    fn admit(&self, proxy: &Proxy, parts: &mut Parts) -> Result<Session, Notice> {
         match &self.admission {
             Admission::Links { gate, .. } => gate.lock().admit(parts, clock::now()),
-            Admission::Proxy => behind_proxy(parts).map(|visitor| session(visitor, clock::now())),
+            Admission::Proxy => {
+                behind_proxy(parts).map(|visitor| session(proxy, visitor, clock::now()))
+            }
         }
     }
 }
@@ -194,7 +196,9 @@ pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
         nonce: clock::random_bytes(),
     };
     let now = clock::now();
-    let path = gate.lock().link(&session(visitor, now), &entropy, now);
+    let path = gate
+        .lock()
+        .link(&session(proxy, visitor, now), &entropy, now);
     reply::ok_json(&Link {
         url: format!("https://{address}{path}"),
         expires: now + LINK_VALIDITY,
@@ -213,8 +217,12 @@ fn gate(proxy: &Proxy) -> Result<(&Mutex<Gate>, &str), ApiError> {
     }
 }
 
-fn session(visitor: Visitor, now: Timestamp) -> Session {
+fn session(proxy: &Proxy, visitor: Visitor, now: Timestamp) -> Session {
     Session {
+        stamp: proxy
+            .manager
+            .cluster()
+            .session_stamp(visitor.account.as_deref()),
         visitor,
         expires: now + SESSION,
     }
@@ -255,6 +263,7 @@ fn is_valid(proxy: &Proxy, session: &Session) -> bool {
             .certificate
             .is_none_or(|serial| cluster.admits(serial))
         && !cluster.is_signed_out(session.id())
+        && session.stamp == cluster.session_stamp(session.visitor.account.as_deref())
         && !has_lost_role(&cluster, &session.visitor)
 }
 

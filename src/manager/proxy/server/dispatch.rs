@@ -133,11 +133,18 @@ impl Proxy {
         reply
     }
 
-    /// Rejects a client whose certificate was revoked. Its connection is about to be closed.
+    /// Rejects a client that is suspended, or whose certificate was revoked. That one's connection is about to be closed.
     fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
-        let is_admitted = |serial| self.manager.cluster().admits(serial);
-        if peer.is_manager() || peer.caller.certificate.is_none_or(is_admitted) {
+        let caller = &peer.caller;
+        if peer.is_manager() || (caller.certificate.is_none() && caller.team.is_none()) {
             return Ok(());
+        }
+        let cluster = self.manager.cluster();
+        if caller
+            .certificate
+            .is_none_or(|serial| !cluster.is_revoked(serial))
+        {
+            return flotilla_planner::access::suspension::check_caller(&cluster, caller);
         }
         Err(ApiError::forbidden(format!(
             "the certificate of {} was revoked: `flotilla client-cert` issues a new one",

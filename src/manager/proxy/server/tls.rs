@@ -108,13 +108,14 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
         let cluster = proxy.manager.cluster();
         let record = certificate.and_then(|serial| cluster.certificate(serial));
         let caller = record.map_or(caller, |record| Caller::holder_of(record));
-        if certificate.is_some_and(|serial| !cluster.admits(serial)) {
+        if certificate.is_some_and(|serial| cluster.is_revoked(serial)) {
             let revoked = ApiError::forbidden("its certificate was revoked");
             crate::audit::record_refusal(proxy, &caller, "client.connect", &revoked);
             return Err(io::Error::other(revoked.message));
         }
         if let Some((record, fingerprint)) = record.zip(fingerprint)
             && record.access.fingerprint.is_none()
+            && cluster.admits(record.serial)
         {
             proxy
                 .manager

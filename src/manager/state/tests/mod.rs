@@ -4,6 +4,7 @@ mod any_commands;
 mod at_rest;
 mod cancelled_moves;
 mod certificates;
+mod credentials;
 mod files;
 mod images;
 mod managers;

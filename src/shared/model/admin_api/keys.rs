@@ -1,9 +1,25 @@
-//! The rotation of the cluster's keys.
+//! The rotation of the cluster's keys, and the confirmation of restored credentials.
 
 use serde::{Deserialize, Serialize};
 
 /// Path for rotating the cluster's keys, with a POST.
 pub const ROTATE_KEYS: &str = "/flotilla/v1/keys/rotate";
+
+/// Path of the [`Credentials`]. A POST to `…/confirm` ends their suspension, and rotates the keys.
+pub const CREDENTIALS: &str = "/flotilla/v1/credentials";
+
+/// The credentials that need an admin's attention.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct Credentials {
+    /// The certificates, accounts and grants that wait for a confirmation after a restore. Missing if no restore does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended: Option<Vec<String>>,
+    /// The last rotation of the keys. Missing if there was none, or if a former manager may have the current keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<KeyRotation>,
+}
 
 /// The body of `POST /flotilla/v1/keys/rotate`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

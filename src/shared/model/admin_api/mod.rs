@@ -38,7 +38,7 @@ pub use certificates::{Certificate, ClientCertificateRequest, SignedCertificate}
 pub use decisions::{Decision, Standing};
 pub use disks::{CollectedImage, DISKS, Disk, IMAGE_GC, ImageGcRequest, NodeDisks};
 pub use files::{FILES, PushConflict, PushResult, StoredKind, StoredPath, UPLOADS};
-pub use keys::{KeyRotation, KeyRotationRequest, ROTATE_KEYS};
+pub use keys::{CREDENTIALS, Credentials, KeyRotation, KeyRotationRequest, ROTATE_KEYS};
 pub use links::{LINKS, Link, LinkRequest};
 pub use managers::{Build, JoinToken, JoinTokenRequest, Manager, ManagerRole};
 pub use networks::{

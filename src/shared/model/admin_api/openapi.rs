@@ -622,6 +622,23 @@ fn managers(api: &mut Api) {
         .json::<KeyRotation>(200, "The new keys are in use.")
         .error(409, "A manager is unreachable or too old, or a client certificate must be used or revoked first.");
     api.operation(
+        "get",
+        CREDENTIALS,
+        "inspectCredentials",
+        "List suspended credentials",
+    )
+    .json::<Credentials>(
+        200,
+        "What a confirmation would bring back, and whether the keys are safe.",
+    );
+    api.operation(
+        "post",
+        &format!("{CREDENTIALS}/confirm"),
+        "confirmRestore",
+        "Confirm restored credentials",
+    )
+    .no_content("They work again. The keys were rotated, if all managers could be reached.");
+    api.operation(
         "post",
         &format!("{MANAGERS}/step-down"),
         "stepDown",
@@ -638,7 +655,7 @@ fn managers(api: &mut Api) {
     )
     .path("manager", "The manager's address or ID prefix.")
     .query::<bool>("force", "Remove the manager even if it is reachable.")
-    .no_content("Removed.")
+    .no_content("Removed. The keys were rotated, if all other managers could be reached.")
     .error(400, "The prefix is ambiguous.")
     .error(409, "The manager is the leader, or is still reachable.")
     .error(503, "The leader is unavailable.");

@@ -70,8 +70,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
         mut cluster,
     } = open(file).and_then(read_state).map_err(unusable)?;
     let contents = Contents::of(&cluster);
-    cluster.begin_log_at(clock::now());
-    volume_holds::hold_recovered(&mut cluster);
+    distrust(&mut cluster, clock::now());
     let needed: BTreeSet<_> = cluster.blobs().map(|id| *id.as_bytes()).collect();
     let directory = DataDir::lock(data)?;
     directory.restore(id, &key, |disk| {
@@ -88,6 +87,13 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
         seeding.finish(Cluster::snapshot(&cluster))
     })?;
     Ok(contents)
+}
+
+/// Prepares a state that may lack the cluster's last changes.
+fn distrust(cluster: &mut Cluster, now: Timestamp) {
+    cluster.begin_log_at(now);
+    volume_holds::hold_recovered(cluster);
+    cluster.suspend_credentials(u64::from_be_bytes(clock::random_bytes()));
 }
 
 /// A backup without its create specs.
@@ -178,8 +184,7 @@ impl RecoveryPlan {
         let now = clock::now();
         let copy = back_up_log(data, now).map_err(failed)?;
         let (mut disk, mut survivor) = read_log(&self.directory)?;
-        survivor.machine.begin_log_at(now);
-        volume_holds::hold_recovered(&mut survivor.machine);
+        distrust(&mut survivor.machine, now);
         survivor.force_new_cluster(&mut disk).map_err(failed)?;
         Ok(copy)
     }
@@ -310,6 +315,7 @@ mod tests {
         assert_eq!(status.borrow().members.len(), 1);
         let view = data.store.view();
         assert!(view.placement_named("web").is_some());
+        assert!(view.suspension().is_some() && view.join_generation() > 0);
         let deadline = clock::deadline(std::time::Duration::from_secs(5));
         let create_spec_id = data
             .store
