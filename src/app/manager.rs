@@ -237,11 +237,14 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
 /// Returns the source for backups of the cluster's state.
 fn state_source(managers: &Arc<Managers>) -> StateSource {
     let managers = Arc::downgrade(managers);
-    StateSource(Box::new(move || {
+    StateSource(Box::new(move |key| {
         let managers = managers.upgrade();
         let begun = async move {
             let managers = managers.ok_or(std::io::ErrorKind::Interrupted)?;
-            let source = managers.backup().await.map_err(std::io::Error::other)?;
+            let source = managers
+                .backup(Some(key))
+                .await
+                .map_err(std::io::Error::other)?;
             std::io::Result::Ok(source.into_stream())
         };
         Box::pin(futures_util::TryFutureExt::try_flatten_stream(begun))

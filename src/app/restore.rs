@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
+use flotilla_cli::{Environment, repository_password};
 use flotilla_model::parse::pluralize;
 use flotilla_peers::storage::recovery::{self, Contents};
 
@@ -11,7 +12,7 @@ use flotilla_peers::storage::recovery::{self, Contents};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Restore {
-    /// File written by `flotilla backup`
+    /// File written by `flotilla backup`, or the state from the backup repository, which needs RESTIC_PASSWORD
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -41,7 +42,8 @@ impl Restore {
     /// Restores the backup and prints a summary.
     pub(crate) fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
-        let contents = recovery::restore(&self.file, &data)?;
+        let password = repository_password(None, &Environment::of_this_process())?;
+        let contents = recovery::restore_with_password(&self.file, &data, password.as_deref())?;
         let data = data.display();
         // The restore has succeeded even if printing fails.
         let _ = write!(

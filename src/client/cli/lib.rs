@@ -64,5 +64,6 @@ pub use environment::{Environment, default_socket, directory};
 pub use files::read_for_local_client;
 pub use hosts::OwnProgram;
 pub use paths::{Base, PathError};
+pub use volume::repository_password;
 
 use command::Error;

@@ -184,7 +184,10 @@ impl Managers {
     }
 
     /// Starts a backup that includes everything committed so far.
-    pub fn backup(&self) -> BoxFuture<'_, Result<Source, BackupError>> {
+    pub fn backup(
+        &self,
+        lock: Option<flotilla_model::StateKey>,
+    ) -> BoxFuture<'_, Result<Source, BackupError>> {
         Box::pin(async move {
             let deadline = clock::deadline(CATCH_UP_TIMEOUT);
             let index = self.store.read_index(deadline).await?;
@@ -194,6 +197,7 @@ impl Managers {
                 self.store.clone(),
                 self.trust().cluster(),
                 seal,
+                lock,
             ))
         })
     }

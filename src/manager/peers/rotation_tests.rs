@@ -158,7 +158,7 @@ async fn a_backup_that_spans_a_rotation_can_be_restored() {
     let [first, second, third] = three().await;
     // The first chunk has the keys, and the second the state.
     for chunks_before in [1, 2] {
-        let mut source = first.managers.backup().await.expect("begun");
+        let mut source = first.managers.backup(None).await.expect("begun");
         let mut bytes = Vec::new();
         let mut chunks = 0;
         while let Some(more) = source.next().await.expect("read") {

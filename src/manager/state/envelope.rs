@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::Command;
+use crate::protection::RepositoryStep;
 
 /// The layout of envelopes that this binary writes.
 pub const FORMAT: u32 = 1;
@@ -99,6 +100,12 @@ impl Command {
         } else if matches!(self, Self::Encrypt { .. }) {
             ENCRYPTION
         } else if matches!(self, Self::ConfirmRestore | Self::ExposeKeys { .. }) {
+            CREDENTIALS
+        } else if let Self::StepRepository {
+            step: RepositoryStep::Set(Some(repository)),
+        } = self
+            && repository.state_key.is_some()
+        {
             CREDENTIALS
         } else {
             1

@@ -259,7 +259,18 @@ pub(super) fn next_number(cluster: &Cluster, own: &Protection) -> u64 {
     now.max(own.standby.map_or(0, |it| it.epoch).saturating_add(1))
 }
 
+/// Returns true if the repository has a state whose keys are not locked. Every node that has used it can read them.
+fn has_unlocked_state(cluster: &Cluster) -> bool {
+    repository(cluster).is_some_and(|it| it.state_key.is_none() && it.state_saved.is_some())
+}
+
 pub(super) fn step_repository(cluster: &mut Cluster, step: RepositoryStep) -> Change {
+    if matches!(step, RepositoryStep::Set(_))
+        && has_unlocked_state(cluster)
+        && cluster.tracks_credentials()
+    {
+        crate::credentials::expose_keys(cluster, cluster.key_rotations.len());
+    }
     let now = Some(cluster.now);
     let current = cluster.repository.as_mut();
     match step {

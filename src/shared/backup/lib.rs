@@ -4,21 +4,23 @@
 //! state in chunks, and a checksum of all preceding bytes. New create specs can appear during a backup, so the state is
 //! captured last, once all that it references is written.
 //!
+//! All but the key is encrypted with that key. In a backup for the repository, the key is locked with a [`StateKey`].
+//!
 //! **Invariant**: a modified or truncated file is rejected without a panic. Reader and writer hold at most the state
 //! and one create spec in memory.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
-use flotilla_model::ClusterId;
 use flotilla_model::keyring::Keyring;
+use flotilla_model::{ClusterId, StateKey};
 use jiff::Timestamp;
 use raft_store::{Blob, BlobId};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
 
-/// The newest version of the format. It differs from version 1 in allowing several keys.
-const VERSION: u32 = 2;
+/// The newest version of the format. Version 2 allows several keys, and version 3 locks them.
+const VERSION: u32 = 3;
 /// Size limit of the first line.
 const MAX_HEADER_BYTES: u64 = 4 << 10;
 /// Size limit of a part. A create spec is smaller than a log command, which is limited to 8 MiB.
@@ -59,6 +61,7 @@ pub enum Part {
 }
 
 const KEY: u8 = b'K';
+const LOCKED_KEY: u8 = b'L';
 const CREATE_SPEC: u8 = b'R';
 const STATE: u8 = b'S';
 const END: u8 = b'E';
@@ -80,29 +83,47 @@ pub enum Error {
     /// The file is corrupt or truncated.
     #[error("it is damaged or incomplete: take another backup")]
     Damaged,
+    /// Its key is locked, and there is no password.
+    #[error("it needs the password of its repository: set RESTIC_PASSWORD or RESTIC_PASSWORD_FILE")]
+    NoPassword,
+    /// Its key cannot be unlocked.
+    #[error(
+        "the password is wrong, or the file is damaged: use the password that `flotilla volume repository` was given"
+    )]
+    WrongPassword,
     /// The state cannot be decoded.
     #[error("{0}")]
     State(String),
 }
 
 /// Turns parts into the bytes of a backup.
-pub struct Writer(Context);
+pub struct Writer(Context, Option<StateKey>);
 
 impl Writer {
     /// Creates a writer, and returns it with the encoded header.
-    pub fn new(cluster: ClusterId, created: Timestamp, keyring: &Keyring) -> (Self, Bytes) {
+    pub fn new(
+        cluster: ClusterId,
+        created: Timestamp,
+        keyring: &Keyring,
+        lock: Option<StateKey>,
+    ) -> (Self, Bytes) {
+        let (version, who) = match (&lock, keyring.is_single()) {
+            (Some(_), _) => (VERSION, "this file and the repository's password"),
+            (None, true) => (1, "this file"),
+            (None, false) => (2, "this file"),
+        };
         let head = Header {
-            flotilla_backup: if keyring.is_single() { 1 } else { VERSION },
+            flotilla_backup: version,
             cluster,
             created,
             by: env!("CARGO_PKG_VERSION").to_owned(),
-            warning:
-                "state, create specs and key of the cluster: whoever has this file is root on every node"
-                    .to_owned(),
+            warning: format!(
+                "state, create specs and key of the cluster: whoever has {who} is root on every node"
+            ),
         };
         let mut line = serde_json::to_vec(&head).expect("a header always serialises");
         line.push(b'\n');
-        let mut writer = Self(Context::new(&SHA256));
+        let mut writer = Self(Context::new(&SHA256), lock);
         writer.0.update(&line);
         (writer, line.into())
     }
@@ -110,7 +131,10 @@ impl Writer {
     /// Encodes the next part.
     pub fn part(&mut self, part: &Part) -> Bytes {
         let bytes = match part {
-            Part::Key(key) => framed(KEY, &[&key.encode()]),
+            Part::Key(key) => match &self.1 {
+                Some(lock) => framed(LOCKED_KEY, &[&lock.lock(key)]),
+                None => framed(KEY, &[&key.encode()]),
+            },
             Part::CreateSpec(blob) => framed(CREATE_SPEC, &[&blob.id.0, &blob.bytes]),
             Part::State(piece) => framed(STATE, &[piece]),
         };
@@ -141,6 +165,7 @@ fn framed(tag: u8, content: &[&[u8]]) -> Bytes {
 pub struct Reader<R> {
     from: BufReader<R>,
     digest: Context,
+    password: Option<String>,
     /// The first line.
     pub head: Header,
 }
@@ -160,7 +185,19 @@ impl<R: Read> Reader<R> {
         let head = serde_json::from_slice(&line).map_err(|_| Error::Damaged)?;
         let mut digest = Context::new(&SHA256);
         digest.update(&line);
-        Ok(Self { from, digest, head })
+        Ok(Self {
+            from,
+            digest,
+            password: None,
+            head,
+        })
+    }
+
+    /// Sets the password for a locked key.
+    #[must_use]
+    pub fn with_password(self, password: Option<&str>) -> Self {
+        let password = password.map(str::to_owned);
+        Self { password, ..self }
     }
 
     /// Reads the next part. Returns `None` at the end if the checksum matches.
@@ -193,6 +230,10 @@ impl<R: Read> Reader<R> {
         self.digest.update(&content);
         let part = match tag {
             KEY => Part::Key(Keyring::decode(&content).ok_or(Error::Damaged)?),
+            LOCKED_KEY => {
+                let password = self.password.as_ref().ok_or(Error::NoPassword)?;
+                Part::Key(StateKey::unlock(password, &content).ok_or(Error::WrongPassword)?)
+            }
             CREATE_SPEC => {
                 let (id, _) = content.split_first_chunk().ok_or(Error::Damaged)?;
                 let id = BlobId(*id);
@@ -237,10 +278,15 @@ mod tests {
     }
 
     fn written() -> Vec<u8> {
+        written_with(None)
+    }
+
+    fn written_with(lock: Option<StateKey>) -> Vec<u8> {
         let (mut writer, head) = Writer::new(
             ClusterId::from_bytes([9; 16]),
             Timestamp::UNIX_EPOCH,
             &[7; 32].into(),
+            lock,
         );
         let mut bytes = head.to_vec();
         parts()
@@ -264,6 +310,22 @@ mod tests {
         let (head, read) = read(&written()).expect("intact");
         assert_eq!(head.cluster, ClusterId::from_bytes([9; 16]));
         assert_eq!(read, parts());
+    }
+
+    #[test]
+    fn a_locked_key_needs_its_password() {
+        let bytes = written_with(Some(StateKey::derive("right", [1; 16])));
+        assert!(!bytes.windows(32).any(|it| it == [7; 32]));
+        // Repositories keep this format.
+        let frame = &bytes[bytes.iter().position(|it| *it == b'\n').unwrap()..][..83];
+        assert_eq!(
+            flotilla_model::files::Hasher::of(frame).to_string(),
+            "47ce19cbedcc8845e877b8a411e2a321c162ecbbf540f918241a290cdf6b214c"
+        );
+        let first = |password| Reader::new(&bytes[..])?.with_password(password).next_part();
+        assert!(matches!(first(None), Err(Error::NoPassword)));
+        assert!(matches!(first(Some("wrong")), Err(Error::WrongPassword)));
+        assert_eq!(first(Some("right")).unwrap().as_ref(), parts().first());
     }
 
     #[test]

@@ -44,6 +44,7 @@ mod sealed;
 mod service;
 mod service_file;
 mod socket;
+mod state_key;
 mod stored_error;
 mod tag;
 mod team;
@@ -94,6 +95,7 @@ pub use service::{
 };
 pub use service_file::ServiceFile;
 pub use socket::{SocketRole, SocketScope};
+pub use state_key::StateKey;
 pub use tag::Tag;
 pub use team::{BadTeamName, Team, TeamName};
 pub use user::User;

@@ -132,6 +132,9 @@ pub struct BackupRepository {
     pub access: Sealed,
     /// The cluster's state is backed up too.
     pub has_state: bool,
+    /// The [key](crate::StateKey) for that. Version 0.4.0 has not stored one, and no state is saved without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_key: Option<Sealed>,
     /// When that last happened.
     pub state_saved: Option<Timestamp>,
     /// When unused data was last deleted.

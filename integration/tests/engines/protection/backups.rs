@@ -8,7 +8,7 @@ use integration::cluster::Cluster;
 use integration::flotilla::{self, Flotilla};
 use integration::lab::Lab;
 use integration::protection::{TIMEOUT, keeper_pid, wait_for};
-use integration::s3::S3;
+use integration::s3::{PASSWORD, S3};
 use integration::{agents, wait};
 
 use crate::protection::{
@@ -134,7 +134,16 @@ fn restores_the_cluster(cluster: &Cluster, server: &S3) -> Result<()> {
         .arg("restore")
         .arg(server.dir().join("out/cluster/state"));
     restore.arg("--data").arg(manager.data());
-    cluster.docker().finish(&mut restore, b"")?.ok().map(drop)
+    let mut with = |password| {
+        let restore = restore.env("RESTIC_PASSWORD", password);
+        cluster.docker().finish(restore, b"")
+    };
+    contains(&with("")?.error_text()?, "needs the password")?;
+    contains(&with("wrong")?.error_text()?, "password is wrong")?;
+    let state = std::fs::read(server.dir().join("out/cluster/state"))?;
+    let key = std::fs::read(cluster.manager.data().join("seal-key"))?;
+    ensure!(!state.windows(key.len()).any(|it| it == key));
+    contains(&with(PASSWORD)?.ok()?, "confirm-restore")
 }
 
 pub(crate) fn bad_targets(lab: &Lab, cluster: &mut Cluster) -> Result<()> {

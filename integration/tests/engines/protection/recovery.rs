@@ -407,13 +407,10 @@ pub(crate) fn total_loss(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 /// Replaces the manager, which has ended, with one from a backup. Waits for this many ready nodes.
 fn restore_state(cluster: &mut Cluster, backup: &Path, nodes: usize) -> Result<()> {
     let data = backup.with_file_name("restored");
-    cluster
-        .flotilla(&format!(
-            "restore {} --data {}",
-            backup.display(),
-            data.display()
-        ))?
-        .ok()?;
+    let mut restore = integration::flotilla::command()?;
+    restore.arg("restore").arg(backup).arg("--data").arg(&data);
+    restore.env("RESTIC_PASSWORD", integration::s3::PASSWORD);
+    cluster.docker().finish(&mut restore, b"")?.ok()?;
     *cluster = Cluster::behind(Flotilla::start_on(&data, &[])?, nodes)?;
     Ok(())
 }

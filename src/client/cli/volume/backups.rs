@@ -31,7 +31,7 @@ pub(super) struct SetRepository {
     #[arg(long, value_name = "FILE", requires = "location")]
     password_file: Option<PathBuf>,
 
-    /// Do not back up the cluster's state, which contains its key
+    /// Do not back up the cluster's state
     #[arg(long, requires = "location")]
     no_state: bool,
 
@@ -99,19 +99,7 @@ impl SetRepository {
                 "temporary credentials would expire: use a permanent access key, and unset AWS_SESSION_TOKEN",
             ));
         }
-        let password = match self
-            .password_file
-            .or_else(|| variable("RESTIC_PASSWORD_FILE").map(PathBuf::from))
-        {
-            Some(file) => {
-                let unreadable =
-                    |why| io::Error::other(format!("cannot read {}: {why}", file.display()));
-                // As restic reads it.
-                let text = std::fs::read_to_string(&file).map_err(unreadable)?;
-                Some(text.trim_start_matches('\u{feff}').trim().to_owned())
-            }
-            None => variable("RESTIC_PASSWORD"),
-        };
+        let password = repository_password(self.password_file, environment)?;
         let missing = || {
             io::Error::other(
                 "the repository needs a password: set RESTIC_PASSWORD, or use --password-file",
@@ -135,6 +123,20 @@ impl SetRepository {
             proxy,
         }))
     }
+}
+
+/// Reads the repository's password from `file`, or else from where restic does.
+pub fn repository_password(
+    file: Option<PathBuf>,
+    environment: &Environment,
+) -> io::Result<Option<String>> {
+    let variable = |name| environment.variables.get(name).filter(|it| !it.is_empty());
+    let Some(file) = file.or_else(|| variable("RESTIC_PASSWORD_FILE").map(PathBuf::from)) else {
+        return Ok(variable("RESTIC_PASSWORD").cloned());
+    };
+    let unreadable = |why| io::Error::other(format!("cannot read {}: {why}", file.display()));
+    let text = std::fs::read_to_string(&file).map_err(unreadable)?;
+    Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned()))
 }
 
 pub(super) async fn back_up(

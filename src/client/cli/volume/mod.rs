@@ -13,6 +13,7 @@ use flotilla_model::files::paths;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
+pub use self::backups::repository_password;
 use crate::address::Target;
 use crate::command::{Error, with_client};
 use crate::keywords::one_of;

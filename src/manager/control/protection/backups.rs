@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flotilla_engine::ListKind;
 use flotilla_model::admin_api::{BackupRequest, Snapshot, VolumeJob};
-use flotilla_model::{Caller, Findings, NodeId, RequestId};
+use flotilla_model::{Caller, Findings, NodeId, RequestId, Sealed};
 use flotilla_planner::protection::backups::{self, Restore, Target, has_passed};
 use flotilla_protocol::keeper::{
     self, Content, INBOX, Installation, Job, Outcome, Repository, own_volume,
@@ -213,8 +213,10 @@ impl Protector {
             .stored_repository()
             .map_err(MaintenanceError::Repository)?;
         let now = clock::now();
-        if stored.has_state && (is_manual || has_passed(now, stored.state_saved, STATE_INTERVAL)) {
-            let saved = self.save_state(term, node, repository).await;
+        if let Some(key) = &stored.state_key
+            && (is_manual || has_passed(now, stored.state_saved, STATE_INTERVAL))
+        {
+            let saved = self.save_state(term, node, repository, key).await;
             saved.map_err(MaintenanceError::State)?;
         }
         // While other backups run, this is left to the last of them.
@@ -250,12 +252,13 @@ impl Protector {
         term: &Term,
         node: NodeId,
         repository: &Repository,
+        key: &Sealed,
     ) -> Result<(), Error> {
         let Some(source) = &self.state_source else {
             return Ok(());
         };
         let prefix = RequestId::from_bytes(clock::random_bytes()).to_string();
-        let parts = source.0()
+        let parts = source.0(self.open_state_key(key)?)
             .try_chunks(STATE_CHUNKS)
             .enumerate()
             .map(|(number, chunks)| {

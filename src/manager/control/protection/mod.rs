@@ -29,7 +29,7 @@ use std::time::Instant;
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
-use flotilla_model::{Caller, NodeId, RequestId, Unprotectable, Volume};
+use flotilla_model::{Caller, NodeId, RequestId, StateKey, Unprotectable, Volume};
 use flotilla_planner::protection::backups::{is_slow, sources};
 use flotilla_planner::protection::{Statuses, Work, copies, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
@@ -44,10 +44,12 @@ use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
 
-/// Produces what `flotilla backup` writes.
+/// Produces what `flotilla backup` writes, but with locked keys.
 #[derive(derive_more::Debug)]
 #[debug("StateSource")]
-pub struct StateSource(pub Box<dyn Fn() -> BoxStream<'static, io::Result<Bytes>> + Send + Sync>);
+pub struct StateSource(
+    pub Box<dyn Fn(StateKey) -> BoxStream<'static, io::Result<Bytes>> + Send + Sync>,
+);
 
 /// Protects the data of volumes.
 #[derive(Debug)]

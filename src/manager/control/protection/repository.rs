@@ -4,7 +4,7 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, OpenedRepository, RepositoryRequest};
-use flotilla_model::{BackupRepository, NodeId, Sealed};
+use flotilla_model::{BackupRepository, NodeId, Sealed, StateKey};
 use flotilla_planner::protection::backups;
 use flotilla_protocol::agent::Secret;
 use flotilla_protocol::keeper::{Creation, Job, Location, Outcome, Proxy, Repository};
@@ -18,6 +18,7 @@ use crate::agents::jobs::KeeperJob;
 use crate::leader::term::Term;
 
 const CONTEXT: &[u8] = b"backup repository";
+const STATE_KEY_CONTEXT: &[u8] = b"key of the state in the repository";
 
 impl Protector {
     /// Describes the repository.
@@ -67,11 +68,16 @@ impl Protector {
         };
         let node = node_of(&location);
         let plain = serde_json::to_vec(&repository).map_err(Error::Outcome)?;
+        let state_key = match !request.no_state && self.core.cluster().tracks_credentials() {
+            true => Some(self.new_state_key(request.password.clone()).await?),
+            false => None,
+        };
         let new = BackupRepository {
             location: text.to_owned(),
             node,
             access: Sealed::new(self.core.seal.seal(CONTEXT, clock::random_bytes(), &plain)),
             has_state: !request.no_state,
+            state_key,
             state_saved: None,
             pruned: Some(clock::now()),
         };
@@ -118,6 +124,26 @@ impl Protector {
         let plain = plain.map_err(|why| {
             Error::Conflict(format!("the repository's key cannot be read: {why}"))
         })?;
+        serde_json::from_slice(&plain).map_err(Error::Outcome)
+    }
+
+    async fn new_state_key(&self, password: String) -> Result<Sealed, Error> {
+        let salt = clock::random_bytes();
+        let key = tokio::task::spawn_blocking(move || StateKey::derive(&password, salt)).await;
+        let key = key.map_err(Error::conflict)?;
+        let plain = serde_json::to_vec(&key).map_err(Error::Outcome)?;
+        let nonce = clock::random_bytes();
+        Ok(Sealed::new(self.core.seal.seal(
+            STATE_KEY_CONTEXT,
+            nonce,
+            &plain,
+        )))
+    }
+
+    pub(super) fn open_state_key(&self, key: &Sealed) -> Result<StateKey, Error> {
+        let plain = self.core.seal.open(STATE_KEY_CONTEXT, key.as_bytes());
+        let plain =
+            plain.map_err(|why| Error::Conflict(format!("its key cannot be read: {why}")))?;
         serde_json::from_slice(&plain).map_err(Error::Outcome)
     }
 

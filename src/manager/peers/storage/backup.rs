@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_backup::{Part, Writer};
 use flotilla_model::encryption::Seal;
 use flotilla_model::keyring::Keyring;
-use flotilla_model::{BlobId, ClusterId};
+use flotilla_model::{BlobId, ClusterId, StateKey};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
 use futures_util::Stream;
@@ -42,10 +42,15 @@ pub struct Source {
 }
 
 impl Source {
-    /// Begins a backup.
-    pub fn new(store: Store<Cluster>, cluster: ClusterId, seal: Arc<Seal>) -> Self {
+    /// Begins a backup. With `lock`, the keys in it are encrypted.
+    pub fn new(
+        store: Store<Cluster>,
+        cluster: ClusterId,
+        seal: Arc<Seal>,
+        lock: Option<StateKey>,
+    ) -> Self {
         let keyring = seal.keyring();
-        let (mut writer, head) = Writer::new(cluster, clock::now(), &keyring);
+        let (mut writer, head) = Writer::new(cluster, clock::now(), &keyring, lock);
         let key = writer.part(&Part::Key(keyring.clone()));
         Self {
             store,

@@ -9,13 +9,14 @@ use flotilla_model::inventory::{OomKill, RunState};
 use flotilla_model::monitoring_settings::DISK_LIMIT_PERCENT;
 use flotilla_model::parse::age;
 use flotilla_model::{NodeId, NodeStatus, Service, ServiceId, UpdateState};
+use flotilla_state::protection;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
     BACKUP_STALE, CERTIFICATE_EXPIRING, CONTAINER_LOOP, CRASH_LOOP, Condition, DISK_FILLING,
     KEYS_EXPOSED, MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL, QUORUM_AT_RISK,
-    REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, TASK_PENDING, UPDATE_PAUSED,
-    VOLUME_PROBLEM,
+    REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, STATE_NOT_SAVED, TASK_PENDING,
+    UPDATE_PAUSED, VOLUME_PROBLEM,
 };
 use crate::access::suspension;
 use crate::view::View;
@@ -94,9 +95,16 @@ impl Findings<'_> {
             );
             self.add(RESTORE_UNCONFIRMED, object, &message);
         } else if view.cluster.are_keys_exposed() {
-            let message =
-                "a former manager may have the cluster's keys: run `flotilla rotate-keys`";
+            let message = "a former manager, or a node that has used the repository, may have the cluster's keys: run `flotilla rotate-keys`";
             self.add(KEYS_EXPOSED, object, message);
+        }
+        if protection::repository(view.cluster)
+            .is_some_and(|it| it.has_state && it.state_key.is_none())
+        {
+            let message = "the cluster's state is not saved in the repository, because nodes could read its keys there: \
+                 once all managers are upgraded, run `flotilla volume repository LOCATION` with the password, and then \
+                 `flotilla rotate-keys`";
+            self.add(STATE_NOT_SAVED, object, message);
         }
     }
 

@@ -68,6 +68,7 @@ const CERTIFICATE_EXPIRING: Rule = rule("CertificateExpiring", false, 0, 5);
 const RESTORE_UNCONFIRMED: Rule = rule("RestoreUnconfirmed", true, 0, 0);
 /// The removal of a manager exposes the keys until it has rotated them.
 const KEYS_EXPOSED: Rule = rule("KeysExposed", true, 5, 0);
+const STATE_NOT_SAVED: Rule = rule("StateNotSaved", true, 0, 0);
 
 /// Something that is wrong now.
 #[derive(Debug, Clone, PartialEq, Eq)]

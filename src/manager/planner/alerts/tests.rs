@@ -205,3 +205,30 @@ fn a_restore_needs_a_confirmation_and_then_new_keys() {
     world.apply(Command::ConfirmRestore);
     assert_eq!(found(&world, &facts), ["KeysExposed test"]);
 }
+
+#[test]
+fn an_upgraded_repository_needs_a_key_for_the_state_and_then_new_keys() {
+    use flotilla_model::{BackupRepository, Sealed};
+    use flotilla_state::protection::RepositoryStep;
+
+    let set = |state_key| {
+        RepositoryStep::Set(Some(BackupRepository {
+            location: "s3:example.org/backups".to_owned(),
+            node: None,
+            access: Sealed::new(Vec::new()),
+            has_state: true,
+            state_key,
+            state_saved: None,
+            pruned: None,
+        }))
+    };
+    let mut world = world();
+    for (step, expected) in [
+        (set(None), "StateNotSaved test"),
+        (RepositoryStep::StateSaved, "StateNotSaved test"),
+        (set(Some(Sealed::new(Vec::new()))), "KeysExposed test"),
+    ] {
+        world.apply(Command::StepRepository { step });
+        assert_eq!(found(&world, &Facts::default()), [expected]);
+    }
+}

@@ -18,7 +18,7 @@ use crate::server::cross_origin::Transport;
 pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
     check(transport)?;
     let managers = super::managers::managers(proxy)?;
-    let begun = managers.backup().await;
+    let begun = managers.backup(None).await;
     let source = begun.map_err(|error| ApiError::unavailable(error.to_string()))?;
     let parts = source.into_stream().map_ok(Frame::data).map_err(|error| {
         tracing::error!(%error, "backup failed");

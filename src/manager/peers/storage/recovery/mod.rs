@@ -56,6 +56,17 @@ impl Contents {
 
 /// Creates a data directory from a backup.
 pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
+    restore_with_password(file, data, None)
+}
+
+/// The same for a backup that may be from a repository, and then needs its password.
+pub fn restore_with_password(
+    file: &Path,
+    data: &Path,
+    password: Option<&str>,
+) -> Result<Contents, Error> {
+    let open =
+        |file| Ok::<_, backup::Error>(Reader::new(File::open(file)?)?.with_password(password));
     let unusable = |cause| Error::Backup {
         file: file.to_owned(),
         cause,
@@ -101,10 +112,6 @@ struct Backup {
     id: ClusterId,
     key: Keyring,
     cluster: Cluster,
-}
-
-fn open(file: &Path) -> Result<Reader<File>, backup::Error> {
-    Reader::new(File::open(file)?)
 }
 
 fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error> {
@@ -333,7 +340,7 @@ mod tests {
         let at = |name: &str| directory.path().join(name);
         let old = cluster_in(&at("old")).await;
         let key = std::fs::read(at("old/seal-key")).expect("reads");
-        let mut source = Source::new(old.store.clone(), old.cluster, old.seal.clone());
+        let mut source = Source::new(old.store.clone(), old.cluster, old.seal.clone(), None);
         let mut bytes = Vec::new();
         while let Some(more) = source.next().await.expect("goes on") {
             bytes.extend_from_slice(&more);
