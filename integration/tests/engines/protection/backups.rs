@@ -152,7 +152,12 @@ pub(crate) fn bad_targets(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     target.shell("mkdir -p /srv/small && mount -t tmpfs -o size=24m tmpfs /srv/small")?;
     cluster.ok("volume create host1/data")?;
     let good = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    // The repository's node must not get the password, so another one creates the repository.
+    cluster
+        .flotilla("team create shop --constraint node.hostname==host2")?
+        .ok()?;
     use_directory(cluster, "host2:/srv/small/repository")?;
+    cluster.flotilla("team rm shop")?.ok()?;
     cluster.flotilla("volume backup data")?.ok()?;
     let restores_the_good_one = |cluster: &Cluster| {
         ensure!(snapshots(cluster)?.len() == 1);

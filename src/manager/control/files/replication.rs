@@ -50,7 +50,7 @@ impl Files {
         let (holders, candidates) = self.core.view(|view| {
             (
                 stored::holders(view, &upload),
-                stored::storage_nodes(view, id, None),
+                stored::storage_nodes(view, id, upload.team.as_ref(), None),
             )
         });
         let mut outcome = Ok(());

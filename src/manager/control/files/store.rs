@@ -191,7 +191,7 @@ impl Files {
             if is_large {
                 let best = self
                     .core
-                    .view(|view| stored::storage_nodes(view, id, delta.node));
+                    .view(|view| stored::storage_nodes(view, id, caller.team.as_ref(), delta.node));
                 let node = *best.first().ok_or_else(|| failed("no node is up"))?;
                 self.store_on(node, (id, delta.base), &manifest, source)
                     .await?;

@@ -4,6 +4,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::check_local_name;
 use flotilla_model::admin_api::{BackedUpVolume, Snapshot};
 use flotilla_model::files::Origin;
+use flotilla_planner::protection::job_nodes::Credential;
 use flotilla_planner::protection::names;
 use flotilla_protocol::keeper::{Job, Outcome, Repository};
 
@@ -74,7 +75,7 @@ impl Protector {
 
     async fn list_with(&self, job: impl FnOnce(Repository) -> Job) -> Result<Outcome, Error> {
         let repository = self.open_repository()?;
-        let node = self.node_for(&repository.location)?;
+        let node = self.node_for(&repository.location, Credential::Key)?;
         let term = self.core.term();
         KeeperJob::run(&self.core, &term, node, job(repository)).await
     }

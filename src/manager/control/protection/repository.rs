@@ -6,6 +6,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, OpenedRepository, RepositoryRequest};
 use flotilla_model::{BackupRepository, NodeId, Sealed, StateKey};
 use flotilla_planner::protection::backups;
+use flotilla_planner::protection::job_nodes::{self, Credential};
 use flotilla_protocol::agent::Secret;
 use flotilla_protocol::keeper::{Creation, Job, Location, Outcome, Proxy, Repository};
 use flotilla_runtime::clock;
@@ -61,8 +62,9 @@ impl Protector {
             false => Creation::Never,
         };
         let job = Job::Open(location.clone(), Secret(request.password.clone()), creation);
+        let opener = self.node_for(&location, Credential::Password)?;
         let Outcome::Opened { repository, is_new } =
-            KeeperJob::run(&self.core, &term, self.node_for(&location)?, job).await?
+            KeeperJob::run(&self.core, &term, opener, job).await?
         else {
             return Err(unexpected());
         };
@@ -148,11 +150,16 @@ impl Protector {
     }
 
     /// Returns the node for a job that needs only the repository.
-    pub(super) fn node_for(&self, location: &Location) -> Result<NodeId, Error> {
-        node_of(location).map_or_else(
-            || self.core.view(backups::any_node).map_err(Error::conflict),
-            Ok,
-        )
+    pub(super) fn node_for(
+        &self,
+        location: &Location,
+        credential: Credential,
+    ) -> Result<NodeId, Error> {
+        let server = node_of(location);
+        let node = self
+            .core
+            .view(|view| job_nodes::for_repository(view, server, credential));
+        node.map_err(Error::conflict)
     }
 }
 

@@ -20,6 +20,7 @@
 //! | [`builder`] | where it builds, and what its built images are called |
 //! | [`binds`] | which paths of a host it may mount |
 //! | [`withdrawn`] | which of its objects use a grant that it has lost |
+//! | [`dedication`] | which nodes get none of the other owners' keys and data |
 //! | [`subject`] | which object an audit entry names |
 //! | [`teams`] | which settings a team may have |
 //!
@@ -32,6 +33,7 @@ pub mod binds;
 pub mod builder;
 pub mod conflicts;
 pub mod container;
+pub mod dedication;
 pub mod images;
 pub mod ingress;
 #[cfg(test)]

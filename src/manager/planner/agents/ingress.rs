@@ -65,8 +65,10 @@ struct Shared {
 struct Part {
     is_selected: bool,
     is_draining: bool,
-    /// The ports that the node's containers publish.
+    /// The ports that the node's containers publish, or for which it has no certificate.
     reserved: BTreeSet<PortId>,
+    /// The only certificates that the node gets, if it is dedicated to teams.
+    certificates: Option<BTreeSet<CertificateName>>,
 }
 
 /// Returns the nodes that need an ingress, each with whether it opens the published ports. Includes those that cannot
@@ -147,6 +149,7 @@ impl Draft {
                     is_draining: known.availability == Availability::Drain
                         || known.maintained_until > Some(view.now),
                     reserved: BTreeSet::new(),
+                    certificates: None,
                 };
                 draft.nodes.insert(node, part);
             }
@@ -167,6 +170,12 @@ impl Draft {
             let find = |container| view.inventory.get(&container).cloned();
             if let Some(port) = routing::ingress_port(view.cluster, id, tasks_of, find) {
                 draft.add(view, port);
+            }
+        }
+        for (node, limits) in super::site_keys::limits(view, &draft.shared.ports) {
+            if let Some(part) = draft.nodes.get_mut(&node) {
+                part.reserved.extend(limits.closed);
+                part.certificates = Some(limits.certificates);
             }
         }
         Some(draft)
@@ -295,6 +304,9 @@ impl NodeConfiguration {
         all.is_draining = self.part.is_draining;
         if !self.part.is_selected {
             all.certificates.clear();
+        }
+        if let Some(names) = &self.part.certificates {
+            all.certificates.retain(|it| names.contains(&it.name));
         }
         all
     }

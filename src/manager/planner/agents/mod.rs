@@ -10,6 +10,7 @@ pub mod keeper;
 pub mod lifecycle;
 pub mod problems;
 mod report;
+mod site_keys;
 pub mod sockets;
 #[cfg(test)]
 mod tests;

@@ -78,6 +78,51 @@ fn only_selected_nodes_open_ports_and_get_certificates() {
 }
 
 #[test]
+fn a_dedicated_node_gets_only_the_keys_of_its_team() {
+    let mut world = World::with_teams(2);
+    world.confines("shop", "node.hostname==host2");
+    let sites = [("", 8001), ("shop", 8002), ("blog", 8003)];
+    for (team, port) in sites {
+        let ports =
+            json!({"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": port}]});
+        let name = format!("web{port}");
+        let spec = json!({
+            "Name": name, "Labels": {"com.flotilla.tls": "secret:site"},
+            "TaskTemplate": {"ContainerSpec": {"Image": "it"}}, "EndpointSpec": ports,
+        });
+        let published =
+            json!({"protocol": "tcp", "target": 80, "published": port, "is_ingress": true});
+        let wanted = json!({"spec": spec.to_string(), "ports": [published]});
+        let add = Command::AddService {
+            service: ServiceId::from_number(port.into()),
+            name,
+            wanted: serde_json::from_value(wanted).unwrap(),
+        };
+        world.apply_as(team, add);
+    }
+    let all = ["site", "shop/site", "blog/site"].map(|name| Certificate {
+        name: Tls::Secret(name.to_owned()).certificate_for(""),
+        version: name.to_owned(),
+        pem: Secret::default(),
+    });
+    let draft = world.view(ingress::Draft::of).unwrap();
+    let plan = draft.finish(all.to_vec(), PublicKey([0; 32]), Vec::new());
+    for (on, keys, open) in [
+        (1, &all[..], [true; 3]),
+        (2, &all[1..2], [false, true, false]),
+    ] {
+        let Configuration::Ingress(ingress) = &plan[&node(on)] else {
+            panic!("not an ingress")
+        };
+        assert_eq!(ingress.expand().certificates, keys);
+        assert_eq!(
+            sites.map(|(_, port)| ingress.opens(PortId::tcp(port))),
+            open
+        );
+    }
+}
+
+#[test]
 fn the_health_url_fails_until_maintenance_ends() {
     let mut world = world(&[("node-ingress", "all")], 8080);
     for (until, expected) in [(Timestamp::MAX, true), (Timestamp::UNIX_EPOCH, false)] {

@@ -11,6 +11,7 @@ use flotilla_model::files::{
 use flotilla_model::{Availability, Caller, Digest, NodeId, Placement, TeamName};
 use flotilla_state::uploads;
 
+use crate::access::dedication::Dedication;
 use crate::scheduler::Pin;
 use crate::view::View;
 
@@ -195,10 +196,23 @@ pub fn similar_on(view: &View<'_>, node: NodeId, id: Digest, volume: &str) -> Op
 }
 
 /// Returns the nodes that could store an upload, the best first.
-pub fn storage_nodes(view: &View<'_>, id: Digest, preferred: Option<NodeId>) -> Vec<NodeId> {
+pub fn storage_nodes(
+    view: &View<'_>,
+    id: Digest,
+    owner: Option<&TeamName>,
+    preferred: Option<NodeId>,
+) -> Vec<NodeId> {
     let volume = Storage::Config.volume(id);
     let mut nodes: Vec<_> = view.inventory.nodes_by_name();
     nodes.retain(|node| node.is_up());
+    let dedication = Dedication::of(view);
+    let may_store = |node| Some(node) == preferred || dedication.admits(node, owner);
+    // The first copy has to go somewhere.
+    if uploads::get(view.cluster, id).is_some_and(|it| !holders(view, it).is_empty())
+        || nodes.iter().any(|node| may_store(node.info.id))
+    {
+        nodes.retain(|node| may_store(node.info.id));
+    }
     nodes.sort_by_key(|node| {
         let id = node.info.id;
         let copies = &node.volumes.copies;

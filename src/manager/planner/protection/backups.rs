@@ -10,12 +10,13 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::create::check_local_name;
 use api_compat::volumes::protection::{BackupSchedule, Options};
 use flotilla_model::{Findings, NodeId, TeamName, Unprotectable, Volume, VolumeSpec};
-use flotilla_protocol::agent::{Kind, Secret};
+use flotilla_protocol::agent::Secret;
 use flotilla_protocol::keeper::{Bucket, Consistency, Location, Retention, Snapshot, Source};
 use flotilla_state::protection;
 use jiff::Timestamp;
 
-use super::{check_interval, consistency, keeper_obstacle, pause_groups};
+use super::job_nodes::{self, NoCapableNode};
+use super::{check_interval, consistency, pause_groups};
 use crate::requests::volumes::lookup::find;
 use crate::view::{View, volumes};
 
@@ -234,35 +235,6 @@ fn host_and_region(host: &str, given: Option<&str>) -> (String, String) {
     }
 }
 
-/// No node can run a keeper.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no node is up that can copy volumes")]
-pub struct NoCapableNode;
-
-/// Returns a node for a job that can run anywhere. One that has a keeper is best.
-pub fn any_node(view: &View<'_>) -> Result<NodeId, NoCapableNode> {
-    let nodes = view
-        .inventory
-        .nodes_by_name()
-        .into_iter()
-        .map(|it| it.info.id);
-    let able = nodes.filter(|node| keeper_obstacle(view, *node).is_none());
-    let best = able.min_by_key(|node| {
-        let is_active = view
-            .cluster
-            .node(*node)
-            .is_some_and(|it| it.is_schedulable());
-        (
-            !is_active,
-            view.inventory
-                .switches
-                .agents(*node, Kind::Keeper)
-                .is_empty(),
-        )
-    });
-    best.ok_or(NoCapableNode)
-}
-
 /// A request to restore a snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct Restore {
@@ -370,7 +342,8 @@ impl Restore {
         let node = existing
             .or(self.node)
             .or(source.filter(|it| view.is_up(*it)));
-        let node = node.map_or_else(|| any_node(view), Ok)?;
+        let team = || view.cluster.volume(&self.volume)?.team.as_ref();
+        let node = node.map_or_else(|| job_nodes::for_restore(view, team()), Ok)?;
         if existing.is_none() && volumes::has_any_volume(view, node, &name) {
             let node = view.node_name(node);
             return Err(RestoreError::EarlierVolume { name, node });

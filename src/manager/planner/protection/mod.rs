@@ -5,6 +5,7 @@
 //! | [`failover`] | when a standby copy may be promoted |
 //! | [`copies`] | when a standby copy may be deleted |
 //! | [`backups`] | when backups are due, and where they are restored |
+//! | [`job_nodes`] | which nodes get the repository's password and key |
 //! | [`whereabouts`] | where the data is after a node's removal or a restore of the managers |
 //! | [`labels`] | labels for a volume that exists |
 //! | [`names`] | the paths of data directories |
@@ -13,6 +14,7 @@
 pub mod backups;
 pub mod copies;
 pub mod failover;
+pub mod job_nodes;
 pub mod labels;
 pub mod names;
 pub mod status;

@@ -89,9 +89,9 @@ pub use rescheduling::{
 pub(crate) use tasks::backend_ports;
 pub use tasks::backend_ports::why_reserved;
 pub use tasks::distribution::Distribution;
-pub(crate) use tasks::eligibility::Eligibility;
 pub use tasks::eligibility::constraints;
 pub use tasks::eligibility::unfit_for;
+pub(crate) use tasks::eligibility::{Eligibility, nodes_meeting};
 pub use tasks::pending::{Waiting, has_files, with_node_facts};
 pub use tasks::retry::placement_delay;
 pub use tasks::scale_up::{ReplicaObstacle, ScaleUpSimulation};

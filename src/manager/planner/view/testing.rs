@@ -187,6 +187,26 @@ impl World {
         world
     }
 
+    /// Gives a team a constraint.
+    pub fn confines(&mut self, team: &str, constraint: &str) {
+        let before = self.cluster.team(&team.parse().expect("a name"));
+        let before = Box::new(Team::clone(before.expect("a team")));
+        let mut after = before.clone();
+        after.constraints.push(constraint.to_owned());
+        let before = Some(before);
+        let step = TeamStep::Set { before, after };
+        self.apply(Command::StepTeam { step });
+    }
+
+    /// Makes a node the host of a manager.
+    pub fn runs_manager(&mut self, number: u8) {
+        self.apply(Command::LocateManager {
+            manager: flotilla_model::ManagerId::from_bytes([number; 16]),
+            node: Some(node(number)),
+            sockets: None,
+        });
+    }
+
     /// Starts a container of an [`owner`] on node `on`, like [`Self::starts`].
     pub fn starts_for(
         &mut self,

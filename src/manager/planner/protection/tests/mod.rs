@@ -507,6 +507,25 @@ fn a_full_disk_does_not_block_a_promotion() {
 }
 
 #[test]
+fn a_standby_leaves_a_node_that_is_dedicated_to_another_owner() {
+    let mut world = world("auto");
+    let after = Box::new(flotilla_model::Team::new("shop".parse().unwrap()));
+    let before = None;
+    let step = flotilla_state::TeamStep::Set { before, after };
+    world.apply(Command::StepTeam { step });
+    world.confines("shop", "node.hostname==host2");
+    let plan = NodeLossPlan::new(node(1), MoveReason::Lost, std::iter::empty());
+    let groups = world.view(|view| {
+        let mut scheduler = Scheduler::default();
+        scheduler.refresh(view, [1, 2, 3].map(node).into());
+        scheduler.standby_groups(view, &plan, None)
+    });
+    assert_eq!(groups[0].best, Some(node(3)));
+    // Until then, the copy can be promoted.
+    assert_eq!(groups[0].obstacle, None);
+}
+
+#[test]
 fn options_that_cannot_work_together_are_reported() {
     for (policy, expected) in [("auto,max-loss=10s", true), ("auto,max-loss=20s", false)] {
         let world = world(policy);

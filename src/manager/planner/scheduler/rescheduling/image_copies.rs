@@ -10,6 +10,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NetworkId, Node, NodeId, Placement};
 
 use super::single_host_networks;
+use crate::access::dedication::Dedication;
 use crate::scheduler::pins;
 use crate::scheduler::pull_targets::{PullTo, Receiver, receivers};
 use crate::view::{Image, OriginalImage, View, images};
@@ -106,8 +107,10 @@ pub fn second_copy_target(view: &View<'_>, reference: &str, image: &Image) -> Op
     // Another kind of image store would give the image another ID, and only a tag can record that.
     let store = |node| Some(view.inventory.node(node)?.facts.images_in_containerd);
     let is_by_id = reference.starts_with("sha256:");
+    let dedication = Dedication::of(view);
     let takes_it = |node: &&Arc<Node>| {
         node.id != *holder
+            && dedication.admits_copy(node.id, None, *holder)
             && node.is_ready()
             && node.is_schedulable()
             && view.is_up(node.id)

@@ -9,6 +9,7 @@ use flotilla_model::admin_api::{Loss, Moved};
 use flotilla_state::protection::{self, standby_of};
 
 use super::{Departure, Group, NodeLossPlan, WithVolumes, Workload};
+use crate::access::dedication::Dedication;
 use crate::protection::peer_obstacle;
 use crate::scheduler::explain::dry_run::{Added, AddedByNode};
 use crate::scheduler::{Refusal, Request, Scheduler};
@@ -145,6 +146,11 @@ impl Scheduler {
                     .node(node)
                     .is_some_and(|it| it.managers.is_empty())
         };
+        let dedication = Dedication::of(view);
+        let may_hold = |node| {
+            let mut records = volumes.iter().filter_map(|it| view.cluster.volume(it));
+            records.all(|it| dedication.admits_copy(node, it.team.as_ref(), from))
+        };
         let mut fit = |request: &Request, is_allowed: &dyn Fn(NodeId) -> bool| {
             self.fit(view, request, added, |node| {
                 is_able(node) && is_allowed(node)
@@ -159,9 +165,10 @@ impl Scheduler {
         let is_current = |node| Some(node) == current;
         let there = fit(&with_tolerance(true), &is_current);
         let request = with_tolerance(false);
-        let best = fit(&request, &is_current).or_else(|_| fit(&request, &is_safe));
-        let best = best.or_else(|_| fit(&request, &|_| true)).ok().or(current);
-        let best = best.or_else(|| fit(&Request::default(), &|_| true).ok());
+        let best = fit(&request, &|node| is_current(node) && may_hold(node));
+        let best = best.or_else(|_| fit(&request, &|node| is_safe(node) && may_hold(node)));
+        let best = best.or_else(|_| fit(&request, &may_hold)).ok().or(current);
+        let best = best.or_else(|| fit(&Request::default(), &may_hold).ok());
         if let Some(node) = best {
             added
                 .entry(node)

@@ -23,6 +23,18 @@ pub fn unfit_for(view: &View<'_>, placement: &Placement) -> BTreeSet<NodeId> {
         .collect()
 }
 
+/// Returns the nodes that meet constraints, also those that are down. A node that was never observed may meet them.
+pub(crate) fn nodes_meeting(view: &View<'_>, constraints: Vec<Constraint>) -> Vec<NodeId> {
+    let request = Request {
+        constraints,
+        ..Request::default()
+    };
+    let meets = |node: &NodeId| {
+        cache::candidate(view, *node).is_none_or(|it| constraints::passes(&request, &it))
+    };
+    view.cluster.nodes().map(|it| it.id).filter(meets).collect()
+}
+
 /// Checks single nodes against a service's constraints and platforms.
 #[derive(Debug)]
 pub(crate) struct Eligibility {

@@ -17,6 +17,7 @@ use flotilla_control::Manager;
 use flotilla_engine::{EngineReply, Error, Host, ListKind};
 use flotilla_model::inventory::{Images, tag_name};
 use flotilla_model::{Availability, Caller, Platform, RequestId};
+use flotilla_planner::access::dedication::Dedication;
 use flotilla_planner::scheduler::{self, Receiver};
 use flotilla_planner::view::moved;
 use flotilla_runtime::clock;
@@ -95,7 +96,7 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
         (None, Some(found)) => &found.platforms,
         (None, None) => &[],
     };
-    let hosts = receivers(proxy, &name, platforms);
+    let hosts = receivers(proxy, &exchange, &name, platforms);
     // The first node pulls the tag as the client named it. The others pull the digest that the tag has now, so all get
     // the same image.
     let follow = found.and_then(|found| found.follow(&query));
@@ -153,7 +154,7 @@ pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     // The archive's content is not known yet. A random name spreads archives over the nodes.
     let name = RequestId::from_bytes(clock::random_bytes()).to_string();
-    let hosts = receivers(proxy, &name, &[]);
+    let hosts = receivers(proxy, &exchange, &name, &[]);
     let merger = Merger::load(hosts.iter().map(|host| host.info.name.to_string()));
     let node_request = NodeRequest {
         target,
@@ -193,9 +194,21 @@ fn only(proxy: &Proxy) -> Result<Arc<Host>, ApiError> {
 }
 
 /// Returns the nodes that get an image, sorted by name.
-fn receivers(proxy: &Proxy, name: &str, platforms: &[Platform]) -> Vec<Arc<Host>> {
+fn receivers(
+    proxy: &Proxy,
+    exchange: &Exchange,
+    name: &str,
+    platforms: &[Platform],
+) -> Vec<Arc<Host>> {
     let cluster = proxy.manager.cluster();
     let mut hosts = nodes::up(proxy);
+    // They would also get the registry's password. If a container needs the image there, it is copied.
+    let dedication = proxy.manager.view(Dedication::of);
+    let owner = exchange.peer.caller.team.as_ref();
+    let is_admitted = |host: &Arc<Host>| dedication.admits(host.info.id, owner);
+    if hosts.iter().any(is_admitted) {
+        hosts.retain(is_admitted);
+    }
     let all: Vec<_> = hosts
         .iter()
         .map(|host| {
