@@ -59,7 +59,7 @@ impl Remote {
 
 impl Storage for Remote {
     fn create(&self) -> io::Result<()> {
-        Err(io::Error::other("only its own node creates a directory"))
+        self.call(Operation::Create, &[]).map(drop)
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
@@ -77,8 +77,13 @@ impl Storage for Remote {
             .map(drop)
     }
 
-    fn write_new(&self, _: &str, _: &[&[u8]]) -> io::Result<()> {
-        self.create()
+    fn write_new(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
+        let length = parts.iter().map(|it| it.len() as u64).sum();
+        let response = self.call(Operation::WriteNew(path.to_owned(), length), parts)?;
+        match response.is_empty() {
+            true => Ok(()),
+            false => Err(io::ErrorKind::AlreadyExists.into()),
+        }
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -104,6 +109,17 @@ pub(crate) fn serve(
             storage.write(&path, &[&bytes]).map(|()| Vec::new())
         }
         Operation::Remove(path) => storage.remove(&path).map(|()| Vec::new()),
+        Operation::Create => storage.create().map(|()| Vec::new()),
+        Operation::WriteNew(path, length) => {
+            let bytes = read_bytes(link, length)?;
+            match storage.write_new(&path, &[&bytes]) {
+                // The client repeats a request whose response was lost.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => storage
+                    .read(&path, None)
+                    .map(|found| Vec::from_iter((found != bytes).then_some(1))),
+                written => written.map(|()| Vec::new()),
+            }
+        }
     };
     match result {
         Ok(bytes) => {

@@ -53,6 +53,9 @@ pub(crate) enum Operation {
     /// This many bytes follow.
     Write(String, u64),
     Remove(String),
+    Create,
+    /// This many bytes follow. The response is not empty if another file has the path.
+    WriteNew(String, u64),
 }
 
 /// A repository in a local directory.
