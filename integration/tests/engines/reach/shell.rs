@@ -85,6 +85,7 @@ impl<'a> Shell<'a> {
         let mut command = Command::new("env");
         self.docker.point(&mut command)?;
         command
+            .env("XDG_STATE_HOME", self.scratch.join(".local/state"))
             .arg("--unset=DOCKER_HOST")
             .args(lab::with_name_server());
         let path = &self.path;
