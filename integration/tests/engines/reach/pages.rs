@@ -173,7 +173,6 @@ const OPERATIONS: Rules = &[
     ("flotilla backup", After("docker context use pool")),
     ("flotilla restore", After("systemctl stop flotilla")),
     ("flotilla restore", After("rm -r /var/lib/flotilla")),
-    ("confirm-restore", After("docker context use default")),
     ("2027-01-31", Means("$(date +%F)")),
 ];
 const ROLLBACKS: Rules = &[(
