@@ -75,6 +75,8 @@ pub struct Network<'a> {
     pub address: Cow<'a, str>,
     /// `IPAMConfig.IPv4Address`: the static address, or empty if the engine assigns one.
     pub chosen_address: Cow<'a, str>,
+    /// `MacAddress`; may be empty unless the container is running.
+    pub mac: Cow<'a, str>,
 }
 
 /// A mount of a container.
@@ -194,14 +196,16 @@ fn networks<'a>(settings: View<'a>) -> Vec<Network<'a>> {
         .flat_map(|networks| networks.members());
     let text = |value: Option<View<'a>>| value.and_then(|it| it.str()).unwrap_or_default();
     let read = |member: ObjectMember<'a>| {
-        let [id, address, ipam] = member
-            .value
-            .get_many(["NetworkID", "IPAddress", "IPAMConfig"]);
+        let [id, address, ipam, mac] =
+            member
+                .value
+                .get_many(["NetworkID", "IPAddress", "IPAMConfig", "MacAddress"]);
         Network {
             name: member.key,
             id: text(id),
             address: text(address),
             chosen_address: text(ipam.and_then(|ipam| ipam.get("IPv4Address"))),
+            mac: text(mac),
         }
     };
     networks.map(read).collect()

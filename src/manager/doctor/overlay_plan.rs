@@ -104,6 +104,7 @@ impl TrialNetwork {
                 port: self.port().number,
                 mtu: self.mtu.into(),
             },
+            host: Some(own.address),
             peers: peers.collect(),
             former: Vec::new(),
             guests: Vec::new(),

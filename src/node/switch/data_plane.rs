@@ -9,16 +9,20 @@ use std::os::fd::BorrowedFd;
 
 use rustix::io::Errno;
 
+use crate::destinations::destinations;
 use crate::encrypted::Tun;
 use crate::netlink::link::{self, Veth};
-use crate::netlink::tc::Filters;
+use crate::netlink::tc::{Filters, Senders};
 use crate::netlink::{Socket, fdb, neighbour, route};
 use crate::routes::{Interface, routes};
+use crate::rules::Mac;
 use crate::services::Services;
 use crate::{Configuration, Device, Problem, Subnet, rules};
 
 /// The name of the VXLAN or TUN device, in the container.
 pub(crate) const DEVICE: &str = "overlay0";
+/// The name of the device that discards the packets of hosts that are not peers.
+const SINK: &str = "discard0";
 
 /// The kernel state that the switch manages.
 #[derive(Debug)]
@@ -36,15 +40,16 @@ pub struct DataPlane {
 struct Tunnel {
     veth: Veth,
     device: Device,
+    /// The host's address that it sends from.
+    source: Option<Ipv4Addr>,
     index: u32,
     from_veth: Filters,
     from_peers: Filters,
-    hosts: BTreeSet<Ipv4Addr>,
+    senders: Senders,
+    destinations: BTreeSet<(Mac, Ipv4Addr)>,
     routes: BTreeMap<Subnet, Interface>,
     /// The peer switches that have a static neighbour entry.
     switches: BTreeSet<Ipv4Addr>,
-    /// The addresses of all containers and hosts. When they change, learned FDB entries may be stale.
-    endpoints: BTreeSet<Ipv4Addr>,
 }
 
 /// A failure to configure the data plane.
@@ -124,6 +129,7 @@ impl DataPlane {
         self.tun = None;
         // Best effort.
         drop(link::remove(&mut self.socket, DEVICE));
+        drop(link::remove(&mut self.socket, SINK));
     }
 
     fn try_apply(&mut self, configuration: &Configuration) -> io::Result<()> {
@@ -140,12 +146,16 @@ impl DataPlane {
         }
         let own = configuration.block.switch();
         let veth = link::find_veth(socket, own)?;
+        // A host with several addresses must send from the one that its peers accept.
+        let source = match configuration.host {
+            Some(host) if link::host_has(&veth, host)? => Some(host),
+            _ => None,
+        };
+        let wanted = (veth, configuration.device, source);
         let current = self.tunnel.take();
-        let current =
-            current.filter(|tunnel| tunnel.veth == veth && tunnel.device == configuration.device);
-        let mut tunnel = match current {
+        let mut tunnel = match current.filter(|it| (it.veth, it.device, it.source) == wanted) {
             Some(tunnel) => tunnel,
-            None => Tunnel::new(socket, veth, configuration.device, own)?,
+            None => Tunnel::new(socket, veth, configuration.device, source, own)?,
         };
         tunnel.configure(socket, configuration, own)?;
         self.tunnel = Some(tunnel);
@@ -154,20 +164,30 @@ impl DataPlane {
 }
 
 impl Tunnel {
-    fn new(socket: &mut Socket, veth: Veth, device: Device, own: Ipv4Addr) -> io::Result<Self> {
+    fn new(
+        socket: &mut Socket,
+        veth: Veth,
+        device: Device,
+        source: Option<Ipv4Addr>,
+        own: Ipv4Addr,
+    ) -> io::Result<Self> {
         link::remove(socket, DEVICE)?;
         let mac = neighbour::mac_of(own);
-        let index = link::create_vxlan(socket, DEVICE, &device, &veth, mac)?;
+        let index = link::create_vxlan(socket, DEVICE, &device, &veth, mac, source)?;
+        let sink = link::create_sink(socket, SINK)?;
+        let (from_peers, senders) = Filters::with_senders(socket, index, veth.index, sink)?;
+        link::start(socket, DEVICE)?;
         Ok(Self {
             veth,
             device,
+            source,
             index,
             from_veth: Filters::new(socket, veth.index, index)?,
-            from_peers: Filters::new(socket, index, veth.index)?,
-            hosts: BTreeSet::new(),
+            from_peers,
+            senders,
+            destinations: BTreeSet::new(),
             routes: BTreeMap::new(),
             switches: BTreeSet::new(),
-            endpoints: BTreeSet::new(),
         })
     }
 
@@ -182,15 +202,16 @@ impl Tunnel {
         self.from_peers.replace(socket, from_peers)?;
         let from_veth = rules::from_veth(configuration, self.veth.mac);
         self.from_veth.replace(socket, from_veth)?;
+        self.senders
+            .replace(socket, rules::senders(configuration))?;
+        let destinations = destinations(configuration);
+        for (mac, host) in self.destinations.difference(&destinations) {
+            fdb::remove(socket, self.index, *mac, *host)?;
+        }
+        for (mac, host) in destinations.difference(&self.destinations) {
+            fdb::add(socket, self.index, *mac, *host)?;
+        }
         let peers = &configuration.peers;
-        let up = peers.iter().filter(|peer| !peer.down);
-        let hosts: BTreeSet<_> = up.map(|peer| peer.address).collect();
-        for removed in self.hosts.difference(&hosts) {
-            fdb::remove_peer(socket, self.index, *removed)?;
-        }
-        for new in hosts.difference(&self.hosts) {
-            fdb::add_peer(socket, self.index, *new)?;
-        }
         let switches: BTreeSet<_> = peers.iter().map(|peer| peer.block.switch()).collect();
         for removed in self.switches.difference(&switches) {
             neighbour::remove(socket, *removed, self.index)?;
@@ -206,19 +227,9 @@ impl Tunnel {
         for new in switches.difference(&self.switches) {
             neighbour::add(socket, *new, self.index)?;
         }
-        let members = configuration.members.iter().map(|member| member.address);
-        let endpoints: BTreeSet<_> = members.chain(hosts.iter().copied()).collect();
-        // The kernel learns addresses from a down host too, although its frames are dropped.
-        let down = peers.iter().filter(|peer| peer.down);
-        let down: BTreeSet<_> = down.map(|peer| peer.address).collect();
-        let has_moved = self.endpoints != endpoints;
-        if has_moved || !down.is_empty() {
-            fdb::flush_learned(socket, self.index, |host| has_moved || down.contains(&host))?;
-        }
-        self.hosts = hosts;
+        self.destinations = destinations;
         self.routes = routes;
         self.switches = switches;
-        self.endpoints = endpoints;
         Ok(())
     }
 }

@@ -9,6 +9,7 @@
 //! | pure module | subject |
 //! | --- | --- |
 //! | [`rules`] | Which frames are redirected between the veth and the VXLAN device |
+//! | [`destinations`] | The hosts that frames are sent to |
 //! | [`routes`] | The interface through which the switch reaches an address |
 //! | [`names`] | What a name resolves to for a container |
 //! | [`dns`], [`query`] | The response to a query, and its wire format |
@@ -39,6 +40,7 @@
 
 pub mod agent;
 pub mod data_plane;
+pub mod destinations;
 pub mod disk_probe;
 pub mod dns;
 pub mod encrypted;

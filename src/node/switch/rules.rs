@@ -10,7 +10,9 @@
 //! | ARP request for a virtual IP | local | – |
 //! | sent by a container on this node | to the peers | local |
 //! | sent by any other container | local | to the veth |
-//! | sent by a node that is down or has left | – | local |
+//! | from the block of a node that is down or has left | – | local |
+//!
+//! Before these rules, a packet from another host must come from one of the [`senders`]. All others are dropped.
 //!
 //! *Local* frames go to the switch's own network stack. It forwards only connections to services, after SNAT.
 //!
@@ -19,7 +21,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::{Configuration, Peer, Subnet};
+use crate::{Configuration, Subnet};
 
 /// A MAC address. Each of the switch's two interfaces has one.
 pub type Mac = [u8; 6];
@@ -76,9 +78,33 @@ const ARP_SENDER: i32 = 14;
 const ARP_TARGET: i32 = 24;
 /// The offset of the destination MAC address.
 const ETHERNET_DESTINATION: i32 = -14;
+/// The offset of the EtherType.
+const ETHER_TYPE: i32 = -2;
 /// The offset of the sending host's address. After decapsulation, the Ethernet, VXLAN, UDP and outer IPv4 headers still
 /// precede the packet in the kernel's buffer.
 const OUTER_SOURCE: i32 = -(14 + 8 + 8 + 20) + IP_SOURCE;
+
+impl Rule {
+    /// Returns the keys, with that for the EtherType.
+    #[must_use]
+    pub fn all_keys(&self) -> Vec<Key> {
+        let ether_type: u16 = match self.protocol {
+            Protocol::Ip => 0x0800,
+            Protocol::Arp => 0x0806,
+        };
+        let mut all = keys(ETHER_TYPE, &ether_type.to_be_bytes(), &[0xff; 2]);
+        all.extend(&self.keys);
+        all
+    }
+}
+
+/// Returns a match for each host whose packets are accepted: the peers that are not down.
+#[must_use]
+pub fn senders(configuration: &Configuration) -> Vec<Vec<Key>> {
+    let up = configuration.peers.iter().filter(|peer| !peer.down);
+    up.map(|peer| within(OUTER_SOURCE, Subnet::of_one(peer.address)))
+        .collect()
+}
 
 /// Returns the rules for frames from the node's bridge.
 #[must_use]
@@ -104,8 +130,8 @@ pub fn from_veth(configuration: &Configuration, own: Mac) -> Vec<Rule> {
 pub fn from_peers(configuration: &Configuration, own: Mac) -> Vec<Rule> {
     let mut rules = local_delivery(own);
     let down = configuration.peers.iter().filter(|peer| peer.down);
-    rules.extend(down.flat_map(isolate_peer));
-    let former = configuration.former.iter();
+    // Their hosts may have joined again as new nodes.
+    let former = down.map(|peer| &peer.block).chain(&configuration.former);
     rules.extend(former.flat_map(|block| source_rules(*block, Action::Local, Action::Local)));
     for (source, is_local) in sources(configuration) {
         let (ip, arp) = match is_local {
@@ -162,16 +188,6 @@ fn within(offset: i32, block: Subnet) -> Vec<Key> {
     keys(offset, &block.first().octets(), &block.mask().to_be_bytes())
 }
 
-/// Returns the rules that drop all frames from a lost node. They match its host address, because some of its container
-/// addresses may have moved to another node, and its block, because the host may have several addresses.
-fn isolate_peer(peer: &Peer) -> impl Iterator<Item = Rule> {
-    let outer = keys(OUTER_SOURCE, &peer.address.octets(), &[0xff; 4]);
-    let by_host = [Protocol::Ip, Protocol::Arp];
-    let by_host = by_host.map(|protocol| rule(protocol, outer.clone(), Action::Local));
-    let by_block = source_rules(peer.block, Action::Local, Action::Local);
-    by_host.into_iter().chain(by_block)
-}
-
 const fn rule(protocol: Protocol, keys: Vec<Key>, action: Action) -> Rule {
     Rule {
         protocol,
@@ -205,7 +221,7 @@ fn keys(offset: i32, value: &[u8], mask: &[u8]) -> Vec<Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Device;
+    use crate::{Device, Peer};
 
     const OWN: Mac = [2, 0x42, 10, 99, 1, 254];
     const OTHER: Mac = [2, 0x42, 10, 99, 1, 7];
@@ -231,6 +247,7 @@ mod tests {
                 port: 4793,
                 mtu: 1450,
             },
+            host: None,
             peers: vec![peer(2, false), peer(3, true)],
             former: vec!["10.99.4.0/24".parse().expect("a block")],
             guests: vec![Ipv4Addr::new(10, 99, 2, 9)],
@@ -245,14 +262,8 @@ mod tests {
         }
     }
 
-    /// Returns the action for a frame from `source` that `host` sent.
-    fn verdict(
-        rules: &[Rule],
-        protocol: Protocol,
-        to: Mac,
-        source: &str,
-        host: u8,
-    ) -> Option<Action> {
+    /// Returns whether keys match a frame from `source` that `host` sent.
+    fn frame(protocol: Protocol, to: Mac, source: &str, host: u8) -> impl Fn(&[Key]) -> bool {
         let source: Ipv4Addr = source.parse().expect("an address");
         let mut frame = [0; HEADROOM + 40];
         let mut put = |offset: i32, bytes: &[u8]| {
@@ -261,19 +272,46 @@ mod tests {
         };
         put(OUTER_SOURCE, &[192, 0, 2, host]);
         put(ETHERNET_DESTINATION, &to);
-        let at = match protocol {
-            Protocol::Ip => IP_SOURCE,
-            Protocol::Arp => ARP_SENDER,
+        let (at, ether_type) = match protocol {
+            Protocol::Ip => (IP_SOURCE, [8, 0]),
+            Protocol::Arp => (ARP_SENDER, [8, 6]),
         };
+        put(ETHER_TYPE, &ether_type);
         put(at, &source.octets());
-        let is_match = |key: &Key| {
-            let at = usize::try_from(key.offset + 52).expect("within the frame");
-            let word = u32::from_be_bytes(frame[at..at + 4].try_into().expect("four bytes"));
-            word & key.mask == key.value
-        };
-        let mut rules = rules.iter();
-        let found = rules.find(|rule| rule.protocol == protocol && rule.keys.iter().all(is_match));
+        move |keys| {
+            keys.iter().all(|key| {
+                let at = usize::try_from(key.offset + 52).expect("within the frame");
+                let word = u32::from_be_bytes(frame[at..at + 4].try_into().expect("four bytes"));
+                word & key.mask == key.value
+            })
+        }
+    }
+
+    /// Returns the action for such a frame.
+    fn verdict(
+        rules: &[Rule],
+        protocol: Protocol,
+        to: Mac,
+        source: &str,
+        host: u8,
+    ) -> Option<Action> {
+        let is_match = frame(protocol, to, source, host);
+        let found = rules.iter().find(|rule| is_match(&rule.all_keys()));
         found.map(|rule| rule.action)
+    }
+
+    #[test]
+    fn only_peers_that_are_up_may_send() {
+        let senders = senders(&configuration());
+        // This node, a peer, one that is down, one that has left, and a host that never was a node.
+        for (host, expected) in [(1, false), (2, true), (3, false), (4, false), (5, false)] {
+            let is_match = frame(Protocol::Ip, OWN, "10.99.2.7", host);
+            assert_eq!(
+                senders.iter().any(|keys| is_match(keys)),
+                expected,
+                "{host}"
+            );
+        }
     }
 
     #[test]
@@ -341,12 +379,11 @@ mod tests {
             (BROADCAST, "10.99.1.9", 2, Action::Redirect, Action::Mirror),
             (BROADCAST, "10.99.1.7", 2, Action::Local, Action::Local),
             (BROADCAST, "10.99.2.9", 2, Action::Local, Action::Local),
-            // A lost node matches by host address, or by block if it sends from another address.
-            (BROADCAST, "10.99.1.9", 3, Action::Local, Action::Local),
-            (BROADCAST, "10.99.3.7", 4, Action::Local, Action::Local),
-            // A node that has left the cluster.
-            (BROADCAST, "10.99.4.7", 4, Action::Local, Action::Local),
-            (BROADCAST, "10.99.5.7", 5, Action::Redirect, Action::Mirror),
+            // The blocks of a node that is down, and of one that has left the cluster.
+            (BROADCAST, "10.99.3.7", 2, Action::Local, Action::Local),
+            (BROADCAST, "10.99.4.7", 2, Action::Local, Action::Local),
+            // A static address outside all blocks.
+            (BROADCAST, "10.99.5.7", 2, Action::Redirect, Action::Mirror),
         ] {
             assert_eq!(
                 verdict(&rules, Protocol::Ip, to, source, host),

@@ -38,6 +38,9 @@ pub struct Configuration {
     pub block: Subnet,
     /// The VXLAN settings.
     pub device: Device,
+    /// The address of this node's host, as its peers know it. They accept packets only from there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Ipv4Addr>,
     /// The other nodes of the network.
     #[serde(default)]
     pub peers: Vec<Peer>,
@@ -154,6 +157,18 @@ pub struct NetworkMember {
     /// False if the container has a health check and is not healthy.
     #[serde(default = "healthy", skip_serializing_if = "is_true")]
     pub healthy: bool,
+    /// Where its frames go in a plain network. Without this, they go to all peers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
+}
+
+/// A container's MAC address and its host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Location {
+    /// The MAC address.
+    pub mac: [u8; 6],
+    /// The [address of its node](Peer::address).
+    pub host: Ipv4Addr,
 }
 
 /// A service's virtual IP. New connections are balanced across its members; established ones keep their backend.

@@ -58,8 +58,22 @@ fn leave(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Waits until the first host's switch sends the frames for the second host's container to that host alone.
+fn wait_for_destination(lab: &Lab, cluster: &Cluster) -> Result<()> {
+    let mac = cluster.ok("inspect -f {{.NetworkSettings.Networks.ov.MacAddress}} c1")?;
+    let entry = format!("{mac} dev overlay0 dst {} ", lab.host(1).address());
+    let first = lab.host(0);
+    let switch = first.docker(&["ps", "-q", "-f", "name=flotilla-switch", "-f", "network=ov"])?;
+    let pid = first.docker(&["inspect", "-f", "{{.State.Pid}}", switch.trim()])?;
+    wait::until_true(&entry, PROPAGATION_TIMEOUT, || {
+        let entries = first.shell(&format!("nsenter -n -t {} bridge fdb", pid.trim()))?;
+        Ok(entries.contains(&entry))
+    })
+}
+
 pub(crate) fn closed_ports(lab: &Lab) -> Result<()> {
     let cluster = network_on_all(lab)?;
+    wait_for_destination(lab, &cluster)?;
     let first = lab.host(0);
     let second = lab.host(1);
     close(second, first, true)?;

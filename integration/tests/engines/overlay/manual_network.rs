@@ -73,6 +73,7 @@ impl<'lab> Joined<'lab> {
                 port: kind.port,
                 mtu: 1450,
             },
+            host: Some(own.address),
             peers: peers.iter().filter(|peer| *peer != own).cloned().collect(),
             former: vec![],
             guests: vec![],
@@ -193,6 +194,7 @@ impl<'lab> Joined<'lab> {
                 address: address.parse()?,
                 names: names.split(',').map(str::to_owned).collect(),
                 healthy: true,
+                location: None,
             })
         });
         let members = members.collect::<Result<Vec<_>>>()?;

@@ -342,7 +342,47 @@ fn lost(lab: &Lab) -> Result<()> {
     ensure!(received == 0, "{received} pings of a lost node");
     reaches(first, "c1", &addresses[2].to_string(), "c3")?;
     joined.change(mark(second.name(), false))?;
-    reaches(second, "c2", &addresses[0].to_string(), "c1")
+    reaches(second, "c2", &addresses[0].to_string(), "c1")?;
+    only_from_peers(lab, &mut joined, addresses[0])
+}
+
+/// The second host keeps the network's ID, but the others know it by an address that it does not send from.
+fn only_from_peers(lab: &Lab, joined: &mut Joined<'_>, c1: Ipv4Addr) -> Result<()> {
+    let (first, second) = (lab.host(0), lab.host(1));
+    let [a, b, c, _] = second.ip().octets();
+    let other = Ipv4Addr::new(a, b, c, 212);
+    joined.change(|configuration| {
+        let peers = configuration.peers.iter_mut();
+        for peer in peers.filter(|peer| peer.name == second.name()) {
+            peer.address = other;
+        }
+    })?;
+    let switch = joined.address(first, 254)?;
+    let ping = format!("ping -c 10 -i 0.1 -W 1 {c1}; ping -c 1 -W 1 {switch}; true");
+    let before = pings(first, "c1")?;
+    let output = within(second, "c2", &ping)?;
+    ensure!(
+        output.matches(" 0 packets received").count() == 2,
+        "{output}"
+    );
+    let received = pings(first, "c1")? - before;
+    ensure!(received == 0, "{received} pings of a host that is no peer");
+    let pid = first.docker(&["inspect", "-f", "{{.State.Pid}}", &joined.switch()])?;
+    let entries = first.shell(&format!("nsenter -n -t {} bridge fdb", pid.trim()))?;
+    let entry = |address: Ipv4Addr| entries.contains(&format!("dst {address} "));
+    ensure!(entry(other) && !entry(second.ip()), "{entries}");
+
+    // A host with several addresses sends from the one that its peers know.
+    second.shell(&format!("ip address add {other}/32 dev lo"))?;
+    let reached = joined
+        .change(|configuration| {
+            if configuration.host == Some(second.ip()) {
+                configuration.host = Some(other);
+            }
+        })
+        .and_then(|()| reaches(second, "c2", &c1.to_string(), "c1"));
+    second.shell(&format!("ip address del {other}/32 dev lo"))?;
+    reached
 }
 
 fn moved_address(lab: &Lab) -> Result<()> {

@@ -150,6 +150,7 @@ mod tests {
                 port: 4793,
                 mtu: 1450,
             },
+            host: None,
             peers: vec![],
             former: vec![],
             guests: vec![],
@@ -207,6 +208,7 @@ mod tests {
                 address: Ipv4Addr::new(10, 99, 1, 2),
                 names: vec!["a-name-that-is-not-so-short".to_owned()],
                 healthy: true,
+                location: None,
             };
             let configuration = Configuration {
                 members: (0..members).map(member).collect(),

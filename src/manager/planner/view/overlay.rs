@@ -9,7 +9,7 @@ use std::sync::Arc;
 use api_compat::json::view as json_view;
 use flotilla_model::inventory::{ClusterNetwork, Container, Node};
 use flotilla_model::{Network, NetworkId, NodeId, Overlay, SubnetLayout};
-use flotilla_protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
+use flotilla_protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, Location, MAX_SINGLE_ADDRESSES};
 use flotilla_protocol::tunnel::{self, Encryption};
 use flotilla_protocol::{Configuration, Device, NetworkMember, Peer, Subnet};
 use flotilla_state::is_full_for;
@@ -406,6 +406,7 @@ pub fn configuration_without_members(
             },
             mtu: overlay.mtu,
         },
+        host: view.inventory.node(node).and_then(|node| address(node)),
         peers: others.filter_map(peer).collect(),
         former: former.filter_map(|number| division.node(*number)).collect(),
         guests: addresses(&|one| is_here(one) && !is_in_block(one)),
@@ -518,6 +519,13 @@ fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Op
             names.push(name);
         }
     }
+    let overlay = view
+        .cluster
+        .network(network)
+        .and_then(|it| it.overlay.as_ref());
+    let is_plain = overlay.is_some_and(|overlay| !overlay.is_encrypted);
+    let host = view.inventory.node(container.host.id).filter(|_| is_plain);
+    let location = membership.mac.zip(host.and_then(|node| address(node)));
     Some(Located {
         node: container.host.id,
         has_custom_dns: membership.has_custom_dns,
@@ -526,6 +534,7 @@ fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Op
             address: membership.address?,
             names,
             healthy: view.accepts_connections(container),
+            location: location.map(|(mac, host)| Location { mac, host }),
         },
     })
 }

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use netlink_packet_core::{DefaultNla, Emitable, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage::{DelLink, GetAddress, GetLink, NewLink};
-use netlink_packet_route::address::{AddressHeader, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressHeader, AddressMessage};
 use netlink_packet_route::link::{
     AfSpecInet, AfSpecUnspec, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader,
     LinkInfo, LinkMessage,
@@ -54,24 +54,56 @@ pub fn find_veth(socket: &mut Socket, address: Ipv4Addr) -> io::Result<Veth> {
     parse_veth(&socket.get(&GetLink(request))?).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Creates the VXLAN device and returns its interface index.
+/// Returns true if an interface of the host has this address. Behind 1:1 NAT none has. A kernel before 4.20 cannot tell.
+pub fn host_has(veth: &Veth, address: Ipv4Addr) -> io::Result<bool> {
+    let Some(netns) = veth.host_netns else {
+        return Ok(false);
+    };
+    let mut socket = match Socket::open_strict() {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOPROTOOPT) => return Ok(false),
+        opened => opened?,
+    };
+    let mut request = AddressMessage::default();
+    request.header.family = AddressFamily::Inet;
+    request.attributes = vec![AddressAttribute::TargetNetNsId(netns)];
+    let replies = socket.dump(&GetAddress(request))?;
+    Ok(replies.iter().any(|reply| owner(reply, address).is_some()))
+}
+
+/// Creates the VXLAN device and returns its interface index. It is down until [`start`] is called. Without a `source`,
+/// the host's routes choose the address that it sends from.
 pub fn create_vxlan(
     socket: &mut Socket,
     name: &str,
     device: &Device,
     veth: &Veth,
     mac: Mac,
+    source: Option<Ipv4Addr>,
 ) -> io::Result<u32> {
     let Some(netns) = veth.host_netns else {
         let message = "the switch's interface has no veth peer on the host";
         return Err(io::Error::other(message));
     };
-    let link = vxlan(name, device, netns, mac);
+    let link = vxlan(name, device, netns, mac, source);
     let created = socket.execute(&NewLink(link), NLM_F_CREATE | NLM_F_EXCL);
     created.map_err(|error| modules::VXLAN.explain(error))?;
-    // Most kernels create the device on the host and then move it here, which takes it down.
-    socket.execute(&NewLink(set_up(named(name))), 0)?;
     index_of(socket, name)
+}
+
+/// Creates a device that discards all frames, and returns its interface index. It is a VXLAN device without peers, and
+/// so needs no other kernel module. Its socket is in the container.
+pub fn create_sink(socket: &mut Socket, name: &str) -> io::Result<u32> {
+    remove(socket, name)?;
+    let mut link = set_up(named(name));
+    link.attributes.push(vxlan_info(vec![InfoVxlan::Id(1)]));
+    let created = socket.execute(&NewLink(link), NLM_F_CREATE | NLM_F_EXCL);
+    created.map_err(|error| modules::VXLAN.explain(error))?;
+    index_of(socket, name)
+}
+
+/// Sets a device up.
+pub fn start(socket: &mut Socket, name: &str) -> io::Result<()> {
+    socket.execute(&NewLink(set_up(named(name))), 0)
 }
 
 /// Returns the interface index of a device.
@@ -139,25 +171,36 @@ fn parse_veth(reply: &[u8]) -> Option<Veth> {
 ///
 /// Each flow gets a source port from the kernel's default range. If it could equal the destination port, a stateful
 /// firewall would take some inbound packets for replies, and pass the probes while it drops other flows.
-fn vxlan(name: &str, device: &Device, netns: i32, mac: Mac) -> LinkMessage {
-    let settings = vec![
+fn vxlan(
+    name: &str,
+    device: &Device,
+    netns: i32,
+    mac: Mac,
+    source: Option<Ipv4Addr>,
+) -> LinkMessage {
+    let mut settings = vec![
         InfoVxlan::Id(device.vni),
         InfoVxlan::Port(device.port),
-        InfoVxlan::Learning(true),
         // Inner packets have their own checksums.
         InfoVxlan::UDPCsum(false),
     ];
+    settings.extend(source.map(InfoVxlan::Local));
     let mut link = named(name);
     link.attributes.extend([
         LinkAttribute::Address(mac.to_vec()),
         LinkAttribute::Mtu(device.mtu),
-        LinkAttribute::LinkInfo(vec![
-            LinkInfo::Kind(InfoKind::Vxlan),
-            LinkInfo::Data(InfoData::Vxlan(settings)),
-        ]),
+        vxlan_info(settings),
         LinkAttribute::LinkNetNsId(netns),
     ]);
     link
+}
+
+fn vxlan_info(mut settings: Vec<InfoVxlan>) -> LinkAttribute {
+    settings.push(InfoVxlan::Learning(false));
+    LinkAttribute::LinkInfo(vec![
+        LinkInfo::Kind(InfoKind::Vxlan),
+        LinkInfo::Data(InfoData::Vxlan(settings)),
+    ])
 }
 
 fn named(name: &str) -> LinkMessage {
@@ -181,6 +224,7 @@ mod tests {
     const IFLA_LINKINFO: u16 = 18;
     const IFLA_INFO_KIND: u16 = 1;
     const IFLA_INFO_DATA: u16 = 2;
+    const IFLA_VXLAN_LEARNING: u16 = 7;
     const IFLA_VXLAN_PORT_RANGE: u16 = 10;
     const IFLA_VXLAN_PORT: u16 = 15;
     const MAC: Mac = [2, 0x42, 10, 99, 1, 254];
@@ -192,7 +236,7 @@ mod tests {
             port: 4793,
             mtu: 1450,
         };
-        let link = Payload::encode(&vxlan("vx", &device, 3, MAC));
+        let link = Payload::encode(&vxlan("vx", &device, 3, MAC, None));
         let value = |kind| attribute(link.bytes(), IFINFOMSG_LEN, kind);
         assert_eq!(value(IFLA_LINK_NETNSID), Some(&3i32.to_ne_bytes()[..]));
         assert_eq!(value(IFLA_ADDRESS), Some(&MAC[..]));
@@ -200,6 +244,7 @@ mod tests {
         assert_eq!(attribute(info, 0, IFLA_INFO_KIND), Some(&b"vxlan\0"[..]));
         let data = attribute(info, 0, IFLA_INFO_DATA).expect("VXLAN settings");
         assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT_RANGE), None);
+        assert_eq!(attribute(data, 0, IFLA_VXLAN_LEARNING), Some(&[0][..]));
         let port = 4793_u16.to_be_bytes();
         assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT), Some(&port[..]));
     }

@@ -3,7 +3,7 @@
 //! **Invariant**: one request is in flight at a time, and all its replies are read before the next is sent.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
 use netlink_packet_route::RouteNetlinkMessage;
@@ -28,6 +28,16 @@ impl Socket {
     pub fn open() -> io::Result<Self> {
         // The default protocol is `NETLINK_ROUTE`.
         Self::open_protocol(None)
+    }
+
+    /// Opens an rtnetlink socket whose dumps heed the request's attributes, such as a namespace.
+    pub fn open_strict() -> io::Result<Self> {
+        let socket = netlink_sys::Socket::new(netlink_sys::protocols::NETLINK_ROUTE)?;
+        socket.set_netlink_get_strict_chk(true)?;
+        Ok(Self {
+            socket: socket.as_fd().try_clone_to_owned()?,
+            buffer: vec![0; BUFFER],
+        })
     }
 
     /// Opens a netfilter socket.

@@ -78,6 +78,8 @@ pub struct Membership {
     pub network: NetworkId,
     /// The address there. `None` while it does not run.
     pub address: Option<Ipv4Addr>,
+    /// The MAC address there.
+    pub mac: Option<[u8; 6]>,
     /// The static address requested by the client.
     pub chosen: Option<Ipv4Addr>,
     /// The container's aliases in the network.

@@ -141,6 +141,7 @@ pub(super) fn overlay_memberships(head: &ItemFields<'_>, host: &NodeInfo) -> Box
         host.networks.overlay_subnet(id).map(|_| Membership {
             network: id,
             address: network.address.parse().ok(),
+            mac: mac(&network.mac),
             chosen: network.chosen_address.parse().ok(),
             aliases: aliases.map(|alias| alias.as_str().into()).collect(),
             has_custom_dns: requested.servers.iter().flatten().next().is_some(),
@@ -149,6 +150,11 @@ pub(super) fn overlay_memberships(head: &ItemFields<'_>, host: &NodeInfo) -> Box
         })
     };
     head.networks.iter().filter_map(membership).collect()
+}
+
+fn mac(text: &str) -> Option<[u8; 6]> {
+    let bytes = text.split(':').map(|it| u8::from_str_radix(it, 16).ok());
+    bytes.collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
 pub(super) fn is_image(mount: &Mount<'_>) -> bool {
