@@ -6,7 +6,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `listeners`, `wake_queue` | the open ports, and how the control plane and the balancer reach each other |
-//! | `port_table` | port ownership and backends; pure |
+//! | `port_table` | the backends of each port; pure |
 //! | `routes`, `environment` | configuring and serving [`flotilla_balancer`] |
 //! | `warnings`, `port_error` | messages about conflicting or closed ports |
 //! | `host_ports` | ports that other programs use on the managers' machines |
@@ -43,11 +43,12 @@ use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
 use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, Service, ServicePort};
 use flotilla_planner::routing::{self, port_id};
+use flotilla_planner::view::forwarding;
 use flotilla_planner::view::services::nodes_needing_port;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{Stopping, Tasks};
 use flotilla_runtime::wait::either;
-use flotilla_state::{Cluster, changes};
+use flotilla_state::{Cluster, changes, forwarded_ports};
 use futures_util::future::BoxFuture;
 use raft_store::watch;
 
@@ -63,7 +64,7 @@ pub use self::local_node::Unresolved;
 pub use crate::host_ports::{HostPorts, TAKEN_PORTS_PATH};
 pub use crate::listeners::Listeners;
 
-/// How long to wait at startup until all reachable nodes are synced. Port ownership is unknown before that.
+/// How long to wait at startup until all reachable nodes are synced. The backends are unknown before that.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between attempts to open a blocked port.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -159,7 +160,8 @@ impl IngressServer {
                 let mut ports = self.changed_ports();
                 ports.extend(changed_services(&seen, &now));
                 let routed = changes::routed_ports(&now, &seen).into_iter();
-                ports.extend(routed.map(|(protocol, number)| IngressPort { protocol, number }));
+                let changed = routed.chain(forwarded_ports::changed(&now, &seen));
+                ports.extend(changed.map(|(protocol, number)| IngressPort { protocol, number }));
                 let nodes = changes::updated_nodes(&now, &seen);
                 if !nodes.is_empty() {
                     self.update_relays();
@@ -256,7 +258,7 @@ impl IngressServer {
             for claim in created.ports.iter().filter(on_all) {
                 let node = &created.node;
                 let port = IngressPort::from(&claim.port);
-                if let Some(taken) = self.check_conflict(node, claim) {
+                if let Some(taken) = self.check_conflict(created, claim).await {
                     warnings.push(taken);
                 } else if let Err(why) = self.check_can_listen(node, port).await {
                     warnings.push(container_port_closed(port, node, &why));
@@ -266,12 +268,25 @@ impl IngressServer {
         })
     }
 
-    /// Returns a warning if the port of a container on `node` is routed to an unrelated container.
-    fn check_conflict(&self, node: &NodeName, claim: &PortClaim) -> Option<String> {
-        let others =
-            lock(&self.port_table).others(IngressPort::from(&claim.port), claim.group.as_deref());
-        let other = self.fleet.inventory.get(&others.first()?.container)?;
-        container_conflict(&other, node, claim)
+    /// Returns a warning if a new container's port belongs to an unrelated container.
+    async fn check_conflict(&self, created: &Created, claim: &PortClaim) -> Option<String> {
+        let owner = self
+            .manager
+            .view(|view| forwarding::other_owner(view, claim).cloned());
+        let owner = owner.filter(|_| self.settings.scope == Scope::All)?;
+        let host = self.fleet.host(&owner.node)?;
+        // Its engine rejects the port, or serves it in place of the manager.
+        if owner.node == created.node_id
+            && (owner.holds_resources || self.listeners.is_local(&host.info).await)
+        {
+            return None;
+        }
+        Some(container_conflict(
+            &owner.name,
+            &host.info.name,
+            &created.node,
+            claim,
+        ))
     }
 
     /// Returns warnings about a service's ports that conflict or cannot be opened on this manager.
@@ -296,11 +311,14 @@ impl IngressServer {
                 protocol: port.protocol,
                 number: port.published,
             };
-            let others = lock(&self.port_table).backends(port);
-            let other = others.first().filter(|other| !other.is_routed);
-            let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
-            if let Some(other) = other {
-                warnings.push(service_conflict(port, &other));
+            let cluster = self.manager.cluster();
+            let is_kept = self.settings.scope == Scope::All
+                && forwarded_ports::is_kept(&cluster, port.into());
+            let owner = forwarded_ports::members(&cluster, port.into())
+                .next()
+                .filter(|_| is_kept);
+            if let Some((owner, node)) = owner.and_then(|it| Some((it, cluster.node(it.node)?))) {
+                warnings.push(service_conflict(port, &owner.name, &node.name));
             } else if let Err(why) = self.check_can_open(port, spec.listen).await {
                 warnings.push(service_port_closed(port, &why));
             }
@@ -366,7 +384,10 @@ impl IngressServer {
             Publication::of(&container).filter(|_| is_served)
         };
         let changes = ids.into_iter().map(|id| (id, publication(id)));
-        lock(&self.port_table).apply(changes.collect())
+        let changes: Vec<_> = changes.collect();
+        let mut table = lock(&self.port_table);
+        let touched = changes.into_iter().flat_map(|(id, it)| table.set(id, it));
+        touched.collect()
     }
 
     /// Opens, updates or closes a port's listener to match the port table. Holds the lock throughout, so a later call

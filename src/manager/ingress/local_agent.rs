@@ -55,11 +55,11 @@ impl IngressServer {
                     number: id.number,
                 };
                 let _changing = self.listeners.changing.lock().await;
-                let is_of_service = self
-                    .manager
-                    .cluster()
-                    .is_ingress_port(port.protocol, port.number)
-                    && !lock(&self.port_table).is_owned_by_containers(port);
+                let state = self.manager.cluster();
+                let is_of_service = state.is_ingress_port(port.protocol, port.number)
+                    && self
+                        .plain_backends(&lock(&self.port_table), &state, port)
+                        .is_none();
                 let Some(Ok(socket)) = is_of_service
                     .then(|| self.listeners.balancer.socket(id))
                     .flatten()

@@ -14,9 +14,10 @@ use flotilla_planner::agents::encryption::can_relay;
 use flotilla_planner::routing;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
+use flotilla_state::{Cluster, forwarded_ports};
 
 use crate::port_error::PortError;
-use crate::port_table::{Backend, IngressPort, Publication};
+use crate::port_table::{Backend, IngressPort, PortTable, Publication};
 use crate::{IngressServer, Scope, lock, node_address};
 
 /// The interval between cleanups of idle connections and counters.
@@ -43,20 +44,15 @@ impl IngressServer {
             let marks: Vec<_> = marks.collect();
             let cluster = self.manager.cluster();
             // Tasks of a removed service do not keep a port open, since the service defines its address and routes.
-            let wanted = match table.is_owned_by_containers(port) {
-                true => {
+            let wanted = match self.plain_backends(&table, &cluster, port) {
+                Some(backends) if backends.is_empty() => None,
+                Some(backends) => {
                     let replacement = |old| cluster.replacement_of(old)?.container;
                     let now = clock::now().as_second();
                     let is_leaving = |node| cluster.expects_shutdown(node);
-                    Some(standalone(
-                        id,
-                        &table.backends(port),
-                        replacement,
-                        is_leaving,
-                        now,
-                    ))
+                    Some(standalone(id, &backends, replacement, is_leaving, now))
                 }
-                false => routing::ingress_port(
+                None => routing::ingress_port(
                     &cluster,
                     id,
                     |service| {
@@ -85,6 +81,31 @@ impl IngressServer {
         wanted.address = self.address_for(wanted.address)?;
         self.listeners.balancer.route(&wanted).await;
         Ok(Some(wanted.address))
+    }
+
+    /// Returns the backends of a port that belongs to containers without ingress labels. There are none while its owner
+    /// is stopped.
+    pub(super) fn plain_backends(
+        &self,
+        table: &PortTable,
+        cluster: &Cluster,
+        port: IngressPort,
+    ) -> Option<Vec<Backend>> {
+        let owner = forwarded_ports::owner(cluster, port.into());
+        let is_of_ingress = owner.is_none()
+            && forwarded_ports::are_recorded(cluster)
+            && cluster.is_ingress_port(port.protocol, port.number);
+        if is_of_ingress || self.settings.scope != Scope::All {
+            return None;
+        }
+        let committed = |id| {
+            let placement = cluster
+                .placement_of(id)
+                .or_else(|| cluster.replacement_of(id))?;
+            forwarded_ports::group_of(placement, port.into())
+        };
+        let backends = table.backends(port, owner.map(|it| &it.group), committed);
+        (!backends.is_empty() || forwarded_ports::is_kept(cluster, port.into())).then_some(backends)
     }
 
     /// Returns the bind address for a service that requests `wanted`. A service cannot override
@@ -215,7 +236,6 @@ mod tests {
             node: NodeId::from_bytes([number; 16]),
             port: 80,
             is_healthy,
-            is_routed: false,
         });
         let backends: Vec<_> = backends.collect();
         let replacement = |old| (old == id(1)).then_some(id(3));
@@ -232,7 +252,6 @@ mod tests {
             node: NodeId::from_bytes([number; 16]),
             port: 80,
             is_healthy: true,
-            is_routed: false,
         });
         let is_leaving = |node| node == backends[0].node;
         let fallbacks = |backends| {

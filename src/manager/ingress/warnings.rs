@@ -8,7 +8,6 @@ use api_compat::swarm::ingress_spec::{IngressSpec, Tls};
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_balancer::check_certificate;
 use flotilla_control::Manager;
-use flotilla_model::inventory::Container;
 use flotilla_model::{NodeName, PortClaim, Protocol, ServicePort};
 use flotilla_planner::view::is_isolated;
 use flotilla_state::Cluster;
@@ -16,22 +15,20 @@ use flotilla_state::Cluster;
 use crate::port_error::PortError;
 use crate::port_table::IngressPort;
 
-/// Returns the warning for a port that is routed to `other`. `None` on the same node, where the engine rejects the
-/// port.
+/// Returns the warning for a container on `node` whose port belongs to the container `owner` on the node `on`.
 pub(super) fn container_conflict(
-    other: &Container,
+    owner: &str,
+    on: &NodeName,
     node: &NodeName,
     claim: &PortClaim,
-) -> Option<String> {
-    let number = claim.port.number;
-    (other.host.name != *node).then(|| {
-        format!(
-            "port {number} of the cluster is routed to container {} on {}; this container is reached at \
-             {node}:{number} only: give both the label com.flotilla.entry to share the port, or publish another",
-            other.name(),
-            other.host.name
-        )
-    })
+) -> String {
+    let own = claim.port.number;
+    let number = claim.substitutes.unwrap_or(own);
+    format!(
+        "port {number} of the cluster is routed to container {owner} on {on}, even while that is stopped; this container \
+         is reached at {node}:{own} only: remove {owner}, publish another port, or give both the label \
+         com.flotilla.entry to share it"
+    )
 }
 
 /// Returns the warning for a container on `node` whose port is not open at the manager.
@@ -43,12 +40,10 @@ pub(super) fn container_port_closed(port: IngressPort, node: &NodeName, why: &Po
 }
 
 /// Returns the warning for a service whose port is routed to an unrelated container.
-pub(super) fn service_conflict(port: IngressPort, other: &Container) -> String {
+pub(super) fn service_conflict(port: IngressPort, owner: &str, on: &NodeName) -> String {
     let IngressPort { protocol, number } = port;
     format!(
-        "port {number}/{protocol} is routed to container {} on {}, and to the service once that is gone",
-        other.name(),
-        other.host.name
+        "port {number}/{protocol} is routed to container {owner} on {on}, and to the service once that is removed"
     )
 }
 

@@ -2,6 +2,7 @@
 
 use crate::command::Command;
 use crate::envelope::Envelope;
+use crate::forwarded_ports;
 use crate::networks::{self, NewNetwork};
 use crate::projects::{history, pre_deploy, rollouts};
 use crate::refusal::{Change, Refusal};
@@ -19,6 +20,12 @@ const MAX_COUNTED_PAUSE: jiff::SignedDuration = jiff::SignedDuration::from_hours
 impl Cluster {
     /// Applies one command. A rejected command changes nothing but the time.
     pub fn apply(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
+        let outcome = self.dispatch(envelope);
+        forwarded_ports::settle(self);
+        outcome
+    }
+
+    fn dispatch(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
         let previous = self.now;
         let mut at = envelope.at;
         // The stored times are still those of the former clock, so nothing must expire by the new one.
@@ -192,6 +199,11 @@ impl Cluster {
             Command::AcquireResources { request, running } => {
                 placements::acquire_resources(self, request, running)
             }
+            Command::TakeOverPort {
+                request,
+                port,
+                from,
+            } => forwarded_ports::take_over(self, request, port, from),
             Command::Started {
                 request,
                 anonymous_volumes,
@@ -388,8 +400,12 @@ impl Cluster {
 }
 
 fn raise_feature_level(cluster: &mut Cluster, level: u32) -> Change {
+    let had_owners = forwarded_ports::are_recorded(cluster);
     if let Some(initialisation) = &mut cluster.initialisation {
         initialisation.feature_level = initialisation.feature_level.max(level);
+    }
+    if !had_owners && forwarded_ports::are_recorded(cluster) {
+        forwarded_ports::assign_all(cluster);
     }
     Change::FeatureLevel(cluster.feature_level())
 }

@@ -324,6 +324,15 @@ pub enum Command {
         /// The container has anonymous volumes.
         anonymous_volumes: bool,
     },
+    /// Gives a port of the managers to a running container, because its owner has never run.
+    TakeOverPort {
+        /// The placement.
+        request: RequestId,
+        /// The port.
+        port: crate::forwarded_ports::Port,
+        /// The placement through which the owner got the port. Nothing changes if that is no longer so.
+        from: RequestId,
+    },
     /// Records a restart event of an exclusive container.
     Restart {
         /// The placement.

@@ -46,6 +46,8 @@ pub(crate) const REVISIONS: u32 = 13;
 pub(crate) const ENCRYPTION: u32 = 14;
 /// The feature level that adds suspended credentials, exposed keys, and the key of the state in the repository.
 pub(crate) const CREDENTIALS: u32 = 14;
+/// The feature level that adds the owners of the ports that managers forward to containers.
+pub(crate) const FORWARDED_PORTS: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +109,8 @@ impl Command {
             && repository.state_key.is_some()
         {
             CREDENTIALS
+        } else if matches!(self, Self::TakeOverPort { .. }) {
+            FORWARDED_PORTS
         } else {
             1
         }

@@ -17,6 +17,7 @@ use flotilla_model::{
 };
 use imbl::{OrdMap, OrdSet};
 
+use crate::forwarded_ports::Publishers;
 use crate::owned::Object;
 use crate::port_owners::PortOwners;
 use crate::ports::PortTable;
@@ -54,6 +55,7 @@ pub(super) struct Index {
     pub(super) sockets: OrdMap<(NodeId, SocketScope), u32>,
     pub(super) ports: PortTable,
     pub(super) port_owners: PortOwners,
+    pub(super) forwarded: Publishers,
     pub(super) routed: RoutedContainers,
     /// The placements that take part in a deploy, by Compose project.
     pub(super) deploys: OrdSet<(String, RequestId)>,
@@ -227,6 +229,7 @@ impl Index {
         self.routed.add(placement);
         self.deploys.extend(deploy_entry(placement));
         self.port_owners.add_placement(placement);
+        self.forwarded.add(placement);
         self.count_for_team(placement, Resources::saturating_add);
     }
 
@@ -326,6 +329,7 @@ impl Index {
             self.deploys.remove(&entry);
         }
         self.port_owners.remove_placement(placement);
+        self.forwarded.remove(placement);
         self.count_for_team(placement, Resources::saturating_sub);
     }
 

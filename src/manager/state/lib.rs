@@ -25,6 +25,7 @@ mod encryption;
 mod envelope;
 mod files;
 mod format1;
+pub mod forwarded_ports;
 mod image_ids;
 mod images;
 mod index;
@@ -184,6 +185,10 @@ pub struct Cluster {
     audit_marks: OrdMap<ManagerId, AuditMark>,
     /// The TCP ports of each manager's API and dashboard.
     listeners: OrdMap<ManagerId, BTreeSet<u16>>,
+    /// The owners of the ports that the managers forward to containers.
+    forwarded_ports: OrdMap<forwarded_ports::Port, forwarded_ports::Owner>,
+    /// The ports of the placements that the current command has changed. Empty between commands.
+    unsettled_ports: BTreeSet<forwarded_ports::Port>,
     monitoring: Arc<monitoring::Monitoring>,
     /// The current generation of join tokens.
     join_generation: u64,
@@ -589,7 +594,12 @@ impl Cluster {
     /// Inserts or replaces a placement. All such changes must go through here to keep the index consistent.
     fn put(&mut self, mut placement: Placement) {
         let old = self.placements.get(&placement.request).cloned();
+        forwarded_ports::note(self, &placement);
         if let Some(old) = &old {
+            forwarded_ports::note(self, old);
+            if old.name != placement.name {
+                forwarded_ports::rename(self, old, &placement.name);
+            }
             placement.version = old.version + 1;
             self.index.replace_placement(old, &placement);
             let is_unused = |blob: &BlobId| placement.create_specs().all(|used| used != *blob);
@@ -630,6 +640,7 @@ impl Cluster {
         self.index.remove_placement(&placement);
         self.released.extend(placement.create_specs());
         routed_containers::note_removal(self, &placement);
+        forwarded_ports::note(self, &placement);
         networks::unbind_unused(self, &placement.networks);
         Some(placement)
     }

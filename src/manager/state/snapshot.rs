@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::credentials::Credentials;
 use crate::envelope::FEATURE_LEVEL;
+use crate::forwarded_ports;
 use crate::index::Index;
 use crate::monitoring::StoredMonitoring;
 use crate::projects::StoredProjects;
@@ -89,6 +90,8 @@ struct SnapshotRef<'a> {
     audit_marks: Vec<(&'a ManagerId, &'a AuditMark)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     listeners: Vec<(&'a ManagerId, &'a BTreeSet<u16>)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    forwarded_ports: Vec<(&'a forwarded_ports::Port, &'a forwarded_ports::Owner)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     monitoring: Option<StoredMonitoring>,
     join_generation: u64,
@@ -157,6 +160,8 @@ struct Snapshot {
     audit_marks: Vec<(ManagerId, AuditMark)>,
     #[serde(default)]
     listeners: Vec<(ManagerId, BTreeSet<u16>)>,
+    #[serde(default)]
+    forwarded_ports: Vec<(forwarded_ports::Port, forwarded_ports::Owner)>,
     #[serde(default)]
     monitoring: StoredMonitoring,
     #[serde(default)]
@@ -286,6 +291,8 @@ impl Cluster {
             signed_out: read.signed_out.into_iter().collect(),
             audit_marks: read.audit_marks.into_iter().collect(),
             listeners: read.listeners.into_iter().collect(),
+            forwarded_ports: read.forwarded_ports.into_iter().collect(),
+            unsettled_ports: BTreeSet::new(),
             monitoring: Arc::new(read.monitoring.into()),
             join_generation: read.join_generation,
             swarm: None,
@@ -359,6 +366,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         signed_out: cluster.signed_out.iter().collect(),
         audit_marks: cluster.audit_marks.iter().collect(),
         listeners: cluster.listeners.iter().collect(),
+        forwarded_ports: cluster.forwarded_ports.iter().collect(),
         monitoring: cluster.monitoring.stored(),
         join_generation: cluster.join_generation,
         services: services::service_records(cluster),

@@ -518,8 +518,12 @@ fn cut(lab: &Lab) -> Result<()> {
 }
 
 fn unrelated(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+    let mut cluster = Cluster::over(lab)?;
     let port = free_port()?;
+    // A container that has never run does not keep the port.
+    cluster.error_text(&format!(
+        "run --name=failed -p {port}:80 busybox no-such-program"
+    ))?;
     cluster.ok(&format!(
         "run -d --name=first --hostname=first -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
@@ -541,8 +545,20 @@ fn unrelated(lab: &Lab) -> Result<()> {
         counts.len() == 1 && counts.contains_key("first"),
         "{counts:?}"
     );
+    // The first keeps the port while it is stopped, also across a restart of the manager.
+    cluster.ok("stop -t 0 first")?;
+    wait_until_refused(port)?;
+    cluster.ok("restart -t 0 second")?;
+    cluster.manager.kill()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    wait_for_response(address_of(lab, &node)?, port, "second")?;
+    ensure!(call(MANAGER, port).is_err(), "the port has passed on");
+    cluster.ok("rename first renamed")?;
+    cluster.ok("start renamed")?;
+    wait_for_response(MANAGER, port, "first")?;
     // Once the first is removed, the second gets the port.
-    cluster.ok("rm -f first")?;
+    cluster.ok("rm -f failed renamed")?;
     wait_for_response(MANAGER, port, "second")
 }
 
@@ -665,7 +681,8 @@ fn beside(lab: &Lab) -> Result<()> {
     let port = 8080;
     let on = |host: &Host, name: &str| {
         cluster.ok(&format!(
-            "run -d --name={name} --hostname={name} -e constraint:node=={} --stop-signal=KILL -p {port}:80 {HOSTNAME_SERVER}",
+            "run -d --name={name} --hostname={name} -e constraint:node=={} --label com.flotilla.entry=web --stop-signal=KILL \
+             -p {port}:80 {HOSTNAME_SERVER}",
             host.name()
         ))
     };
@@ -673,7 +690,15 @@ fn beside(lab: &Lab) -> Result<()> {
     on(there, "far")?;
     wait_for_response(there.address(), port, "far")?;
     wait_for_response(here.address(), port, "far")?;
-    // A container on the manager's own host gets the port, although the manager listened on it.
+    // An unrelated container cannot take the port from the manager.
+    cluster.assert_error(
+        &format!(
+            "create -e constraint:node=={} -p {port}:80 {HOSTNAME_SERVER}",
+            here.name()
+        ),
+        "port 8080/tcp, which its manager keeps for container far",
+    )?;
+    // A replica on the manager's own host gets the port, although the manager listened on it.
     on(here, "near")?;
     wait_for_response(here.address(), port, "near")?;
     cluster.ok("restart -t 0 near")?;

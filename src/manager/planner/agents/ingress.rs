@@ -205,7 +205,9 @@ impl Draft {
     }
 
     fn add(&mut self, view: &View<'_>, port: Port) {
-        for node in nodes_needing_port(view, routing::protocol_of(port.id), port.id.number) {
+        let (protocol, number) = (routing::protocol_of(port.id), port.id.number);
+        let of_managers = crate::view::forwarding::forwarding_nodes(view, (protocol, number));
+        for node in &nodes_needing_port(view, protocol, number) | &of_managers {
             if let Some(part) = self.nodes.get_mut(&node) {
                 part.reserved.insert(port.id);
             }

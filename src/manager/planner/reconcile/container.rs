@@ -290,6 +290,7 @@ fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
     // A node that is down may still carry out its last requests. Its containers' networks are checked once it is back.
     let is_up = view.is_up(placement.node);
     started(container, placement)
+        .or_else(|| crate::view::forwarding::takeover(view, container, placement))
         .or_else(|| updated(container, placement))
         .or_else(|| is_up.then(|| joined(view, container, placement))?)
 }

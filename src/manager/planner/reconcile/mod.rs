@@ -286,6 +286,10 @@ pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
         keys.insert(Key::Request(placement.request));
         keys.extend(placement.container.map(Key::Container));
     }
+    for port in flotilla_state::forwarded_ports::changed(now, before) {
+        let publishers = flotilla_state::forwarded_ports::publishers(now, port);
+        keys.extend(publishers.filter_map(|it| it.container).map(Key::Container));
+    }
     let overlays = changes::overlays(now, before, &placements);
     keys.extend(overlays.into_iter().map(Key::Network));
     let services = changes::services(now, before);

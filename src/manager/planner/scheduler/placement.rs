@@ -26,7 +26,7 @@ use crate::access::ownership::check_uncontested;
 use crate::routing::are_encrypted;
 use crate::scheduler::ports::{host, ingress, routed};
 use crate::scheduler::{self, affinities, pins};
-use crate::view::{Image, Joins, View};
+use crate::view::{Image, Joins, View, forwarding};
 
 /// The scheduler's state between decisions. It holds only caches and hints.
 #[derive(Debug, Default)]
@@ -292,6 +292,9 @@ impl Scheduler {
         if input.ingress.is_some() && are_encrypted(view.cluster, joins.ids()) {
             restrictions.extend(scheduler::backend_ports::relay_pin(view));
         }
+        let claims = routed::node_claims(input);
+        let team = input.caller.team.as_ref();
+        restrictions.extend(forwarding::pins(view, team, claims.iter()));
         restrictions.extend(
             image.and_then(|image| scheduler::image_stores::pin(view, &input.wanted.image, image)),
         );
@@ -302,10 +305,7 @@ impl Scheduler {
                 || dependencies.iter().any(|pin| pin.nodes.len() == 1),
             claim: view.claim(input.wanted),
             generic: view.cluster.tracked_resources(input.wanted.generic.clone()),
-            ports: routed::node_claims(input)
-                .iter()
-                .map(|claim| claim.port)
-                .collect(),
+            ports: claims.iter().map(|claim| claim.port).collect(),
             image: input.wanted.image.to_string(),
             can_transfer_image: true,
             platform: Platform::parse_requested(input.query.text("platform")),

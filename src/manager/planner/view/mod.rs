@@ -11,6 +11,7 @@ mod container_names;
 mod containers;
 mod exit_causes;
 mod failing;
+pub mod forwarding;
 mod host_checks;
 mod image_ids;
 pub mod images;

@@ -15,6 +15,7 @@ use flotilla_model::{
     TaskMove, TeamName,
 };
 use flotilla_state::Cluster;
+use flotilla_state::forwarded_ports;
 use flotilla_state::{Cause, connections};
 
 use super::{Image, View};
@@ -257,7 +258,9 @@ fn port_conflict(view: &View<'_>, placement: &Placement) -> Option<String> {
             let is_chosen_by_user = matches!(claim.origin, PortOrigin::Requested | PortOrigin::Waiting);
             return why_reserved(view.cluster, team, protocol, number).filter(|_| is_chosen_by_user);
         };
-        (is_match && !placement.belongs_to_task()).then(|| {
+        let had_it_first = forwarded_ports::owns(view.cluster, placement, (protocol, number))
+            && forwarded_ports::is_kept(view.cluster, (protocol, number));
+        (is_match && !had_it_first && !placement.belongs_to_task()).then(|| {
             format!("port {number}/{protocol} is already in use by {holder}, on all managers: publish another port")
         })
     })

@@ -6,6 +6,7 @@ mod cancelled_moves;
 mod certificates;
 mod credentials;
 mod files;
+mod forwarded_ports;
 mod images;
 mod managers;
 mod monitoring;

@@ -190,6 +190,9 @@ impl Scheduler {
             pins.extend(crate::scheduler::backend_ports::relay_pin(view));
         }
         pins.extend(image_stores::pin_of_replacement(view, placement));
+        pins.extend(crate::view::forwarding::pins_of_replacement(
+            view, placement,
+        ));
         Workload {
             name: placement.name.clone(),
             request: Request {
