@@ -17,6 +17,9 @@ pub const SWITCH_NAME_PREFIX: &str = "flotilla-switch-";
 /// The repository of switch images, with the colon before the tag.
 pub const SWITCH_IMAGE_PREFIX: &str = "flotilla-switch:";
 
+/// The name of the bridge through which a node publishes the ports of tasks whose own networks are all internal.
+pub const INGRESS_BRIDGE: &str = "flotilla-ingress";
+
 /// The value of [`labels::SWITCH`] on the short-lived container that measures a node's disks.
 pub const DISK_CHECK: &str = "disk-check";
 

@@ -161,7 +161,7 @@ pub fn subnets(body: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// Rejects a name that every engine rejects.
+/// Rejects a name that every engine rejects, or that the cluster needs.
 pub fn check_name(name: &str) -> Result<(), ApiError> {
     if name.trim().is_empty() {
         return Err(empty_name_error());
@@ -169,6 +169,11 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
     if matches!(name, "bridge" | "host" | "none" | "default") {
         return Err(forbidden(format!(
             "operation is not permitted on predefined {name} network "
+        )));
+    }
+    if name.rsplit('/').next() == Some(crate::extensions::internal_objects::INGRESS_BRIDGE) {
+        return Err(forbidden(format!(
+            "the network name {name} is reserved: choose another"
         )));
     }
     Ok(())

@@ -199,5 +199,34 @@ pub(crate) fn internal_network(lab: &Lab) -> Result<()> {
     )?;
     let routes = cluster.ok(&format!("exec {closed} ip route"))?;
     ensure!(!routes.contains("default"), "{routes}");
+    is_closed_off(lab, &cluster, &container_of(&cluster, "web")?, port)
+}
+
+/// Checks that a task with an ingress port has no neighbours and no way out.
+fn is_closed_off(lab: &Lab, cluster: &Cluster, task: &str, port: u16) -> Result<()> {
+    let host = lab.host_named(&cluster.node_of(task)?)?;
+    let inspect = |format: &str| host.docker(&["inspect", "-f", format, task]);
+    let networks = inspect("{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}")?;
+    ensure!(networks.trim() == "back flotilla-ingress", "{networks}");
+    let address = inspect(r#"{{(index .NetworkSettings.Networks "flotilla-ingress").IPAddress}}"#)?;
+    let fetch = format!("timeout 2 wget -qO- {}; true", address.trim());
+    for network in ["bridge", "flotilla-ingress"] {
+        let page = host.docker(&[
+            "run",
+            "--rm",
+            "--network",
+            network,
+            "busybox",
+            "sh",
+            "-c",
+            &fetch,
+        ])?;
+        ensure!(!page.contains("here"), "it is reached from {network}");
+    }
+    let other = lab.hosts().iter().find(|it| it.name() != host.name());
+    let other = other.context("no other host")?.address();
+    gets(&format!("{other}:{port}"), "here")?;
+    let output = cluster.ok(&format!("exec {task} sh -c 'ping -c 1 -W 1 {other}; true'"))?;
+    ensure!(output.contains(" 0 packets received"), "{output}");
     Ok(())
 }

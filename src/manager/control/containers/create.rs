@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::dns::ContainerDns;
+use api_compat::extensions::internal_objects::INGRESS_BRIDGE;
 use flotilla_engine::{EngineReply, Host, stop_timeout_of_create};
 use flotilla_model::inventory::Details;
 use flotilla_model::{
@@ -377,7 +378,11 @@ impl Containers {
         choice: &Choice,
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
-        let networks = self.networks.joined_on(host, &choice.joins).await?;
+        let mut networks = self.networks.joined_on(host, &choice.joins).await?;
+        if input.wanted.networks.iter().any(|it| it == INGRESS_BRIDGE) {
+            let bridge = Box::pin(self.networks.ensure_ingress_bridge(host)).await?;
+            networks.insert(INGRESS_BRIDGE.to_owned(), bridge);
+        }
         let dns_options = self
             .networks
             .default_dns_options(host, choice.joins.ids())

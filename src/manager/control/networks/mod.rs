@@ -28,6 +28,7 @@ mod creation;
 mod disconnection;
 mod engines;
 pub(crate) mod health;
+mod ingress_bridge;
 mod name_servers;
 mod orphans;
 pub(crate) mod overlay;

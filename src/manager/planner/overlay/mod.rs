@@ -8,6 +8,7 @@
 mod bridge;
 pub mod container_paths;
 mod image;
+pub mod ingress_bridge;
 mod links;
 mod problems;
 mod resolution;

@@ -2,12 +2,13 @@
 //!
 //! An engine publishes no port of a container that has only internal networks. In swarm mode a task with an ingress
 //! port also joins `ingress` and `docker_gwbridge`, which makes the port work and gives it a route out. Here it joins
-//! `bridge`.
+//! the node's [ingress bridge](crate::overlay::ingress_bridge).
 //!
 //! **Invariant**: a task without an ingress port joins no network that its service does not name.
 
 use std::collections::BTreeSet;
 
+use api_compat::extensions::internal_objects::INGRESS_BRIDGE;
 use api_compat::json::edit::Edit;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use flotilla_state::Cluster;
@@ -49,13 +50,16 @@ pub fn with_private_ports(body: Vec<u8>, ports: &[PortConfig]) -> Vec<u8> {
     edit.finish()
 }
 
-/// Adds the engine's default network to the create body of a task whose ingress ports need it.
+/// Adds the ingress bridge to the create body of a task whose ingress ports need it.
 pub fn with_ingress_network(body: Vec<u8>, cluster: &Cluster, spec: &ServiceSpec) -> Vec<u8> {
     if spec.has_ingress_ports()
         && is_isolated(cluster, spec)
         && let Ok(mut edit) = Edit::new(&body)
     {
-        edit.set(&["NetworkingConfig", "EndpointsConfig", "bridge"], "{}");
+        edit.set(
+            &["NetworkingConfig", "EndpointsConfig", INGRESS_BRIDGE],
+            "{}",
+        );
         return edit.finish();
     }
     body

@@ -7,6 +7,7 @@ use api_compat::containers::list_item::{ItemFields, Mount, Network, Port};
 use api_compat::containers::published_ports::is_reached_at;
 use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::dns_names::RequestedDns;
+use api_compat::extensions::internal_objects::INGRESS_BRIDGE;
 use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::swarm::task_files;
@@ -102,8 +103,8 @@ fn own_address(head: &ItemFields<'_>, raw: &[u8], host: &NodeInfo) -> Option<IpA
         .at(&["NetworkSettings", "Networks"])?;
     let reachable = head.networks.iter().filter(|network| {
         let id = host.networks.joined(&network.name, &network.id);
-        let is_bridge =
-            network.name == "bridge" || id.is_some_and(|id| host.networks.is_overlay(id));
+        let is_bridge = matches!(&*network.name, "bridge" | INGRESS_BRIDGE)
+            || id.is_some_and(|id| host.networks.is_overlay(id));
         is_bridge
             && endpoints
                 .get(&network.name)
@@ -130,8 +131,10 @@ pub(super) fn overlay_memberships(head: &ItemFields<'_>, host: &NodeInfo) -> Box
     let requested = head.label(labels::NAMES).and_then(RequestedDns::read);
     let requested = requested.unwrap_or_default();
     let id_of = |network: &Network<'_>| host.networks.joined(&network.name, &network.id);
-    let has_unmanaged_network = head.networks.iter().any(|network| id_of(network).is_none());
-    let has_local_names = head.networks.iter().any(|network| {
+    // The ingress bridge leads neither to the outside nor to other containers.
+    let open = || head.networks.iter().filter(|it| it.name != INGRESS_BRIDGE);
+    let has_unmanaged_network = open().any(|network| id_of(network).is_none());
+    let has_local_names = open().any(|network| {
         network.name != "bridge" && !id_of(network).is_some_and(|id| host.networks.is_overlay(id))
     });
     let membership = |network: &Network<'_>| {
