@@ -52,17 +52,25 @@ pub fn command() -> Result<Command> {
     Ok(command)
 }
 
+/// Returns `target/PROFILE` for this program. Tests and benchmarks are in `build/PACKAGE/HASH/out` below it.
+pub(crate) fn profile_directory() -> Result<PathBuf> {
+    let own = std::env::current_exe().context("this program has no path")?;
+    let levels = match own.parent() {
+        Some(dir) if dir.ends_with("out") => 5,
+        Some(dir) if dir.ends_with("examples") => 2,
+        _ => 1,
+    };
+    let dir = own.ancestors().nth(levels);
+    Ok(dir
+        .context("this program is in no target directory")?
+        .into())
+}
+
 fn build() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("FLOTILLA_BIN") {
         return Ok(path.into());
     }
-    let own = std::env::current_exe().context("this program has no path")?;
-    let mut dir = own.parent().context("this program has no directory")?;
-    if dir.ends_with("deps") || dir.ends_with("examples") {
-        dir = dir
-            .parent()
-            .context("this program is in no target directory")?;
-    }
+    let dir = profile_directory()?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command

@@ -239,11 +239,12 @@ impl Table {
     }
 }
 
-/// `target/release/NAME.json` for the bench `target/release/deps/NAME-HASH`.
+/// `target/release/NAME.json` for the bench `NAME-HASH`.
 fn json_path() -> Option<PathBuf> {
     let own = std::env::current_exe().ok()?;
     let name = own.file_name()?.to_str()?.split('-').next()?;
-    Some(own.parent()?.with_file_name(format!("{name}.json")))
+    let directory = crate::flotilla::profile_directory().ok()?;
+    Some(directory.join(format!("{name}.json")))
 }
 
 /// A single measurement; returns the measured value.
