@@ -143,10 +143,11 @@ services:
 
 @check
 def the_reaper_is_told_of_the_session() -> None:
-    """The image of the reaper is not at hand; what takes its place says what it is told, and that it has the socket."""
-    listens = "ls /var/run/docker.sock; echo ' Started!'; exec nc -ll -p 8080 -e cat"
+    """The image of the reaper is not at hand; what takes its place records what it is told, and that it has the socket."""
+    listens = "ls /var/run/docker.sock; echo ' Started!'; exec nc -ll -p 8080 -e sh /session"
     with tempfile.TemporaryDirectory() as folder:
-        pathlib.Path(folder, "Dockerfile").write_text(f'FROM {IMAGE}\nCMD ["sh", "-c", "{listens}"]\n')
+        pathlib.Path(folder, "Dockerfile").write_text(f'FROM {IMAGE}\nCOPY session /\nCMD ["sh", "-c", "{listens}"]\n')
+        pathlib.Path(folder, "session").write_text('read line; echo "$line" >>/told; echo ACK; exec cat\n')
         with DockerImage(path=folder, tag="testcontainers-python:reaper") as image:
             testcontainers_config.ryuk_disabled = False
             testcontainers_config.ryuk_image = str(image)
@@ -154,7 +155,7 @@ def the_reaper_is_told_of_the_session() -> None:
                 with DockerContainer(IMAGE).with_command(["sleep", "600"]):
                     reaper = Reaper._container
                     assert b"/var/run/docker.sock" in reaper.get_logs()[0]
-                    told = Reaper._socket.recv(1000).decode()
+                    told = reaper.exec(["cat", "/told"]).output.decode()
                     assert SESSION_ID in told, told
                     made = reaper.get_wrapped_container().id
             finally:
