@@ -134,7 +134,10 @@ fn requests_go_through_the_proxy_unless_the_host_is_an_exception() {
         assert!(!is_used || storage.list("data").is_err());
     }
     let head = proxy.join().unwrap();
-    assert!(head.starts_with("CONNECT s3.lab.invalid:80 "), "{head}");
+    assert!(
+        head.starts_with("GET http://s3.lab.invalid/backups/"),
+        "{head}"
+    );
     assert!(head.contains(&STANDARD.encode("user:p@ss")), "{head}");
 }
 
