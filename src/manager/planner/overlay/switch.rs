@@ -192,7 +192,7 @@ mod tests {
             ("/HostConfig/CapDrop", json!(["ALL"])),
             (
                 "/HostConfig/CapAdd",
-                json!(["NET_ADMIN", "NET_BIND_SERVICE", "DAC_OVERRIDE"]),
+                json!(["NET_ADMIN", "NET_BIND_SERVICE", "DAC_OVERRIDE", "MKNOD"]),
             ),
             ("/HostConfig/RestartPolicy/Name", json!("always")),
             ("/Labels/com.flotilla.switch", json!("ID")),
