@@ -38,7 +38,12 @@ pub(crate) fn suite() -> Suite {
             "the_overlay_answers_for_its_own_addresses",
             addresses::lookups,
         ),
-        case("a_stale_route_reaches_no_other_service", routes::stale),
+        case("a_stale_route_reaches_no_other_service", |lab| {
+            routes::stale(lab, true)
+        }),
+        case("a_stale_plain_route_reaches_no_other_service", |lab| {
+            routes::stale(lab, false)
+        }),
         case("a_task_avoids_a_port_that_its_host_uses", routes::occupied),
         case(
             "a_repeated_bad_release_rolls_back_to_the_good_one",

@@ -25,8 +25,11 @@ fn task_port(host: &Host, name: &str) -> Result<u16> {
     Ok(ports.rsplit(':').next().context("no port")?.parse()?)
 }
 
-pub(super) fn stale(lab: &Lab) -> Result<()> {
+pub(super) fn stale(lab: &Lab, is_encrypted: bool) -> Result<()> {
     let cluster = swarm(lab)?;
+    if !is_encrypted {
+        cluster.flotilla("settings encryption=off")?.ok()?;
+    }
     let backend = lab.host(0);
     let stale = lab.host(2);
     let health = |host: &Host, status| {
@@ -70,11 +73,14 @@ pub(super) fn stale(lab: &Lab) -> Result<()> {
     )?;
     health(stale, "503")?;
     health(backend, "200")?;
-    // The old route is right again.
     cluster.ok("service scale -d shop=1")?;
-    gets(&shop, "shop")?;
+    // The old route is right again, unless it goes through a relay, for which it names the container.
+    if !is_encrypted {
+        gets(&shop, "shop")?;
+    }
     stale.resume()?;
     health(stale, "200")?;
+    gets(&shop, "shop")?;
     gets(&format!("{}:8081", stale.address()), "admin")
 }
 

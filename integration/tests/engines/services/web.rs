@@ -224,7 +224,7 @@ pub(crate) fn proxy_protocol(lab: &Lab) -> Result<()> {
     let host = lab.host_named(&cluster.node_of(&task)?)?;
     let bound = host.docker(&["port", &task, "81"])?;
     ensure!(
-        bound.starts_with(host.address()) && bound.lines().count() == 1,
+        bound.starts_with("127.0.0.1:") && bound.lines().count() == 1,
         "{bound}"
     );
     update(&cluster, "--label-add com.flotilla.listen=127.0.0.2 v2")?;

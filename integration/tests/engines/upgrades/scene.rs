@@ -138,7 +138,10 @@ impl<'lab> Scene<'lab> {
         self.until_status_shows("run `docker service update --force web`")?;
         let options = self.docker("network inspect -f {{.Options}} back")?;
         ensure!(options.contains("encrypted"), "{options}");
-        self.docker("service update -q --force web")?;
+        self.docker("service update -d --force web")?;
+        wait::until_true("the update to end", TIMEOUT, || {
+            Ok(self.docker("service inspect -f {{.UpdateStatus.State}} web")? == "completed")
+        })?;
         for host in self.lab.hosts() {
             let ports = host.ps(&["-f", "name=^web\\.", "--format", "{{.Ports}}"])?;
             ensure!(
