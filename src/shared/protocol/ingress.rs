@@ -24,6 +24,10 @@ pub struct Configuration {
     pub ports: Vec<Port>,
     /// The ports that this node must not open. It still relays to their tasks.
     pub closed: BTreeSet<PortId>,
+    /// The ports that the node's other containers publish on all its addresses. Its relay connects to them for any node,
+    /// because a manager that cannot reach it goes through another one.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub forwarded: BTreeSet<PortId>,
     /// The nodes that have an address.
     pub nodes: BTreeMap<String, Node>,
     /// The port of the health URL, the same on all nodes.

@@ -279,6 +279,7 @@ fn affects_agents(now: &Cluster, before: &Cluster) -> bool {
         && changes::files(now, before).is_empty()
         && changes::routed_ports(now, before).is_empty())
         || changes::publishers_differ(now, before)
+        || now.listeners().len() != before.listeners().len()
         || changes::protection_differs(now, before)
         || changes::sockets_differ(now, before)
 }

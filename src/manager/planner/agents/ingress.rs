@@ -67,6 +67,8 @@ struct Part {
     is_draining: bool,
     /// The ports that the node's containers publish, or for which it has no certificate.
     reserved: BTreeSet<PortId>,
+    /// See [`Configuration::forwarded`].
+    forwarded: BTreeSet<PortId>,
     /// The only certificates that the node gets, if it is dedicated to teams.
     certificates: Option<BTreeSet<CertificateName>>,
 }
@@ -76,7 +78,7 @@ struct Part {
 pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
     let forwarded = forwarded_nodes(view);
     if published_ports(view).next().is_none() {
-        return forwarded.into_iter().map(|node| (node, false)).collect();
+        return forwarded.into_keys().map(|node| (node, false)).collect();
     }
     let unfit = view.policy().node_ingress.clone().map(|constraints| {
         scheduler::unfit_for(
@@ -99,39 +101,46 @@ pub fn wanted_nodes(view: &View<'_>) -> BTreeMap<NodeId, bool> {
         .collect()
 }
 
-/// Returns the nodes whose relay carries the managers' connections to ordinary published ports.
-fn forwarded_nodes(view: &View<'_>) -> BTreeSet<NodeId> {
+/// Returns the nodes whose relay carries the managers' connections to ordinary published ports, each with those ports.
+fn forwarded_nodes(view: &View<'_>) -> BTreeMap<NodeId, BTreeSet<PortId>> {
     let cluster = view.cluster;
-    let located = || cluster.nodes().flat_map(|node| node.managers.keys());
     // Another manager may open ports although this one does not.
-    let are_forwarded = view.settings.forwards_ports || located().nth(1).is_some();
+    let are_forwarded = view.settings.forwards_ports || has_several_managers(view);
+    let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
     if !are_forwarded || !(cluster.policy().encryption || cluster.awaits_encryption()) {
-        return BTreeSet::new();
+        return nodes;
     }
     let is_forwarded =
-        |claim: &PortClaim| claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
-    let mut nodes = BTreeSet::new();
+        |claim: &&PortClaim| claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
     for (node, request) in cluster.ports().all_publishers() {
-        if !nodes.contains(&node)
-            && cluster
-                .placement(request)
-                .is_some_and(|it| it.ports.iter().any(is_forwarded))
-        {
-            nodes.insert(node);
+        let claims = cluster
+            .placement(request)
+            .into_iter()
+            .flat_map(|it| &it.ports);
+        for PortClaim { port, .. } in claims.filter(is_forwarded) {
+            let id = routing::port_id(port.protocol, port.number);
+            nodes.entry(node).or_default().extend(id);
         }
     }
-    // The only node needs none if the manager runs there.
-    nodes.retain(|node| {
-        let is_remote = remote_address(view, *node).is_some() && located().next().is_none();
-        is_remote || !view.is_single()
+    // The only node needs none if the only manager runs there.
+    let is_located = cluster.nodes().any(|node| node.is_manager());
+    let has_remote_manager = !is_located || has_several_managers(view);
+    nodes.retain(|node, _| {
+        !view.is_single() || (has_remote_manager && remote_address(view, *node).is_some())
     });
     nodes
+}
+
+/// Managers listen for each other, whether they run on nodes or not.
+fn has_several_managers(view: &View<'_>) -> bool {
+    view.cluster.listeners().len() > 1
 }
 
 impl Draft {
     /// Drafts the plan. Returns `None` while the addresses of some nodes are unknown.
     pub fn of(view: &View<'_>) -> Option<Self> {
         let mut draft = Self::default();
+        let mut forwarded = forwarded_nodes(view);
         for (node, is_selected) in wanted_nodes(view) {
             let known = view.cluster.node(node)?;
             let seen = view.inventory.node(node);
@@ -149,6 +158,7 @@ impl Draft {
                     is_draining: known.availability == Availability::Drain
                         || known.maintained_until > Some(view.now),
                     reserved: BTreeSet::new(),
+                    forwarded: forwarded.remove(&node).unwrap_or_default(),
                     certificates: None,
                 };
                 draft.nodes.insert(node, part);
@@ -302,6 +312,7 @@ impl NodeConfiguration {
             .map(|it| it.id)
             .chain([PortId::tcp(all.health_port)]);
         all.closed = ports.filter(|port| !self.is_open(*port)).collect();
+        all.forwarded.clone_from(&self.part.forwarded);
         all.node = self.node.to_string();
         all.is_draining = self.part.is_draining;
         if !self.part.is_selected {

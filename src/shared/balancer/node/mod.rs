@@ -127,6 +127,7 @@ impl Agent for NodeIngress {
                     .chain(configuration.former_manager_keys.iter().copied())
                     .collect(),
             );
+            relay.set_forwarded(configuration.forwarded.clone());
             relay.set_nodes(&configuration.nodes);
             self.environment.configure(configuration);
             self.balancer.shared.health.configure(configuration);

@@ -33,7 +33,7 @@ use tokio::sync::{oneshot, watch};
 use self::links::Peer;
 use self::wire::Message;
 use crate::lock;
-use crate::protocol::{Node, Port, RELAY_PORT};
+use crate::protocol::{Node, Port, PortId, RELAY_PORT};
 use crate::runtime::{Task, poll_until, watched};
 use flotilla_agent::identity::Identity;
 
@@ -57,6 +57,8 @@ pub struct Relay {
     manager_keys: Mutex<Vec<PublicKey>>,
     /// The tasks of this node, each with its own address.
     tasks: watch::Sender<BTreeMap<Destination, Option<SocketAddr>>>,
+    /// The ports that other containers of this node publish.
+    forwarded: watch::Sender<BTreeSet<PortId>>,
     /// The connections that peers were asked to open.
     callbacks: Mutex<BTreeMap<(PublicKey, u64), oneshot::Sender<Stream>>>,
     next_callback: AtomicU64,
@@ -76,6 +78,7 @@ impl Relay {
             peers: Mutex::default(),
             manager_keys: Mutex::default(),
             tasks: watched(BTreeMap::new()),
+            forwarded: watched(BTreeSet::new()),
             callbacks: Mutex::default(),
             next_callback: AtomicU64::new(0),
             reverse_connections: Arc::default(),
@@ -121,6 +124,11 @@ impl Relay {
             tasks.extend(own.map(|it| (Destination::of(it, port.id.protocol), it.direct)));
         }
         self.tasks.send_replace(tasks);
+    }
+
+    /// Sets the ports that other containers of this node publish.
+    pub(crate) fn set_forwarded(&self, ports: BTreeSet<PortId>) {
+        self.forwarded.send_replace(ports);
     }
 
     pub(crate) fn key(&self) -> PublicKey {

@@ -1,7 +1,7 @@
 //! A node's side of the relay.
 //!
-//! **Invariant**: for a node, it connects only to the ports of tasks in its configuration. A manager, which controls the
-//! host anyway, also reaches the ports that other containers publish.
+//! **Invariant**: for a node, it connects only to the ports in its configuration. A manager controls the host anyway, so it
+//! need not wait until a published port is listed there.
 
 use std::io;
 use std::net::SocketAddr;
@@ -87,13 +87,14 @@ async fn forward(relay: &Relay, mut stream: Stream, to: Destination) -> io::Resu
         Message::Connected.write(&mut stream.io).await?;
         return copy_both(&mut stream.io, &mut next.io).await;
     }
-    let address = match to.is_public && relay.is_manager(stream.key) {
-        true => (
-            stream.socket.stream.local_addr()?.ip().to_canonical(),
-            to.port.number,
-        )
-            .into(),
-        false => timeout(CONFIGURATION_DELAY, address_of(relay, &to)).await??,
+    let address = if to.is_public {
+        if !relay.is_manager(stream.key) {
+            timeout(CONFIGURATION_DELAY, until_forwarded(relay, &to)).await??;
+        }
+        let own = stream.socket.stream.local_addr()?.ip().to_canonical();
+        (own, to.port.number).into()
+    } else {
+        timeout(CONFIGURATION_DELAY, address_of(relay, &to)).await??
     };
     if to.port.protocol == Protocol::Udp {
         return forward_datagrams(stream, address).await;
@@ -103,6 +104,12 @@ async fn forward(relay: &Relay, mut stream: Stream, to: Destination) -> io::Resu
     Message::Connected.write(&mut stream.io).await?;
     let copied = copy_both(&mut stream.io, &mut task).await;
     copied.inspect_err(|_| drop(task.set_zero_linger()))
+}
+
+async fn until_forwarded(relay: &Relay, to: &Destination) -> io::Result<()> {
+    let mut ports = relay.forwarded.subscribe();
+    let known = ports.wait_for(|ports| ports.contains(&to.port)).await;
+    known.map(drop).map_err(io::Error::other)
 }
 
 async fn address_of(relay: &Relay, to: &Destination) -> io::Result<SocketAddr> {

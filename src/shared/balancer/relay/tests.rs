@@ -107,7 +107,7 @@ async fn connects_directly_in_reverse_and_through_a_peer() {
 }
 
 #[tokio::test]
-async fn only_managers_reach_the_ports_of_ordinary_containers() {
+async fn only_managers_reach_a_port_that_is_not_listed() {
     let site = Site::start().await;
     let port = Destination {
         container: ShortId([2; 8]),
@@ -172,4 +172,17 @@ async fn a_node_serves_under_a_new_id_and_never_forwards_to_itself() {
             .await
             .is_err()
     );
+}
+
+#[tokio::test]
+async fn a_manager_reaches_a_published_port_behind_nat() {
+    let site = Site::start().await;
+    let port = Destination {
+        container: ShortId([2; 8]),
+        is_public: true,
+        ..site.task_on("hidden")
+    };
+    site.hidden.set_forwarded([port.port].into());
+    let response = site.exchange(&site.manager, port).await;
+    assert_eq!(response.unwrap(), "ping pong");
 }
