@@ -56,6 +56,7 @@ mod tar_stream;
 mod volumes;
 
 pub use crate::agents::Agents;
+pub use crate::agents::encryption::RELAY_LINKS_PATH;
 pub use crate::agents::socket_links::SocketClient;
 pub use crate::autoscaling::Autoscaler;
 pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};

@@ -166,7 +166,7 @@ impl IngressServer {
                 if !nodes.is_empty() {
                     self.update_relays();
                 }
-                if now.policy().encryption != seen.policy().encryption
+                if now.policy().relays_published_ports != seen.policy().relays_published_ports
                     || (nodes.iter())
                         .any(|it| now.expects_shutdown(*it) != seen.expects_shutdown(*it))
                 {

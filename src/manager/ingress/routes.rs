@@ -123,7 +123,7 @@ impl IngressServer {
 
     /// Returns true if connections to the ports that a node's containers publish go through its relay.
     async fn needs_relay(&self, node: NodeId) -> bool {
-        let is_encrypted = self.manager.cluster().policy().encryption;
+        let is_encrypted = self.manager.cluster().policy().relays_published_ports;
         match self.fleet.host(&node) {
             Some(host) if is_encrypted => !self.listeners.is_local(&host.info).await,
             _ => is_encrypted,

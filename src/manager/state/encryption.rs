@@ -16,7 +16,7 @@ impl Cluster {
     pub fn awaits_encryption(&self) -> bool {
         self.feature_level() >= ENCRYPTION
             && self.policy().wants_encryption()
-            && (!self.policy().encryption || self.plain_overlays().next().is_some())
+            && (!self.policy().relays_published_ports || self.plain_overlays().next().is_some())
     }
 
     /// Returns the overlay networks that are not encrypted.
@@ -40,6 +40,7 @@ pub(super) fn encrypt(cluster: &mut Cluster, networks: BTreeMap<NetworkId, Strin
     }
     if let Some(initialisation) = &mut cluster.initialisation {
         initialisation.settings.policy.encryption = true;
+        initialisation.settings.policy.relays_published_ports = true;
     }
     Change::Policy
 }

@@ -63,6 +63,9 @@ pub struct Policy {
     /// Whether a user has turned encryption off. Up to version 0.4.0 it was off by default.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub declines_encryption: bool,
+    /// Whether the managers forward ordinary published ports through the relays too. Version 0.4.0 did not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub relays_published_ports: bool,
     /// Whether the managers' local sockets refuse unlisted accounts even though there are no users. No setting changes it:
     /// it keeps a cluster closed that version 0.4.0 has stored so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -114,6 +117,7 @@ impl Default for Policy {
             ingress_health_port: HEALTH_PORT,
             encryption: true,
             declines_encryption: false,
+            relays_published_ports: true,
             refuses_unlisted_users: false,
             updates_start_first: false,
             applies_deploy_keys: true,
@@ -247,6 +251,7 @@ impl Policy {
             missing_bind: MissingBind::Refuse,
             node_ingress: None,
             encryption: false,
+            relays_published_ports: false,
             applies_deploy_keys: false,
             warns_of_local_edits: false,
             keep_revisions: None,
@@ -255,7 +260,7 @@ impl Policy {
         }
     }
 
-    /// Returns the setting `encryption`. An upgraded cluster has it on before it takes effect.
+    /// Returns the setting `encryption`. It takes effect once the cluster has checked the paths.
     pub const fn wants_encryption(&self) -> bool {
         !self.declines_encryption
     }

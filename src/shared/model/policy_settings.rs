@@ -189,8 +189,11 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "node-ingress" => policy.node_ingress = node_ingress(text)?,
         "ingress-health-port" => policy.ingress_health_port = ingress_health_port(text)?,
         "encryption" => {
-            policy.encryption = encryption(text)?;
-            policy.declines_encryption = !policy.encryption;
+            // Only the cluster puts it into effect.
+            let is_wanted = encryption(text)?;
+            policy.declines_encryption = !is_wanted;
+            policy.encryption &= is_wanted;
+            policy.relays_published_ports &= is_wanted;
         }
         "key-rotation" => policy.key_rotation = key_rotation(text)?,
         known if policy.monitoring.set(known, text)? => {}
@@ -454,6 +457,7 @@ mod tests {
         // The wait of an upgraded cluster for encryption is not a setting.
         let upgraded = Policy {
             encryption: true,
+            relays_published_ports: true,
             ..Policy::if_absent()
         };
         for policy in [policy.clone(), Policy::default(), upgraded] {

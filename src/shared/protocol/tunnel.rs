@@ -23,8 +23,7 @@ pub const SWITCH_CAPABILITIES: &[&str] = &["MKNOD"];
 pub const CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 
 /// The end of each message about something that encryption lacks.
-pub const WITHOUT_ENCRYPTION: &str =
-    "or, on a network that you trust, run `flotilla settings encryption=off` and deploy again";
+pub const WITHOUT_ENCRYPTION: &str = "or, on a network that you trust, run `flotilla settings encryption=off` and recreate the networks and containers";
 
 /// The desired state of a tunnel.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

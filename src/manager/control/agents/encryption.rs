@@ -5,17 +5,24 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_planner::agents::encryption::{Evidence, decide};
+use flotilla_model::ManagerId;
+use flotilla_planner::agents::encryption::{Evidence, Links, decide};
 use flotilla_planner::view::{View, overlay};
 use flotilla_protocol::agent::Kind;
-use futures_util::{StreamExt as _, stream};
+use flotilla_transport::empty;
+use futures_util::{StreamExt as _, future, stream};
+use http::Request;
+use http_body_util::{BodyExt as _, Limited};
 
 use super::Agents;
-use super::queries::{MAX_CONCURRENCY, newest_reports};
+use super::queries::{MAX_CONCURRENCY, TIMEOUT, newest_reports};
 use crate::Error;
 use crate::background::Periodic;
 use crate::networks::health::request_report;
 
+/// Where a manager reports its [`Links`] to the others.
+pub const RELAY_LINKS_PATH: &str = "/flotilla/v1/managers/relay-links";
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the nodes whose relay this manager's ingress reaches.
@@ -23,6 +30,28 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct RelayLinks(
     #[debug(skip)] pub(super) Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
 );
+
+impl Agents {
+    /// Returns the relays that this manager reaches.
+    pub fn own_links(&self) -> Links {
+        let links = self.relay_links.get();
+        links.map_or(Links::Unneeded, |links| Links::To(links.0()))
+    }
+
+    async fn links_of(&self, manager: ManagerId) -> (String, Links) {
+        let fetch = async {
+            let request = Request::new(empty());
+            let reply = self
+                .core
+                .send_to_manager(manager, RELAY_LINKS_PATH, request);
+            let body = Limited::new(reply.await.ok()?.into_body(), MAX_RESPONSE_BYTES);
+            serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).ok()
+        };
+        let links = tokio::time::timeout(TIMEOUT, fetch).await.ok().flatten();
+        let name = format!("manager {:.12}", manager.to_string());
+        (name, links.unwrap_or(Links::Unknown))
+    }
+}
 
 /// The background task that switches the cluster to encryption.
 pub(crate) struct EncryptionChecks<'a>(pub(crate) &'a Agents);
@@ -85,11 +114,14 @@ impl EncryptionChecks<'_> {
             .buffered(MAX_CONCURRENCY)
             .collect()
             .await;
+        let others = core.other_managers().into_iter();
+        let mut managers = future::join_all(others.map(|it| self.0.links_of(it))).await;
+        managers.push(("this manager".to_owned(), self.0.own_links()));
         Evidence {
             switches: responses.into_iter().flatten().collect(),
             relays: newest_reports(core, Kind::Ingress, nodes.clone()).await,
             tunnels: newest_reports(core, Kind::Tunnel, nodes).await,
-            linked: self.0.relay_links.get().map(|links| links.0()),
+            managers: managers.into_iter().collect(),
         }
     }
 }

@@ -30,10 +30,21 @@ pub struct Evidence {
     pub relays: BTreeMap<NodeId, Option<Report>>,
     /// The reports of their tunnels.
     pub tunnels: BTreeMap<NodeId, Option<Report>>,
-    /// The nodes whose relay this manager reaches. `None` if it opens no published ports.
-    pub linked: Option<BTreeSet<String>>,
+    /// The links of each manager, by the words that name it in a message.
+    pub managers: BTreeMap<String, Links>,
     /// The switches that can change to encryption.
     pub switches: BTreeSet<(NetworkId, NodeId)>,
+}
+
+/// The relays that a manager reaches.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Links {
+    /// It opens no published ports.
+    Unneeded,
+    /// It has not responded.
+    Unknown,
+    /// Those of these nodes.
+    To(BTreeSet<String>),
 }
 
 /// Returns the command that switches the cluster to encryption, or the reasons to wait.
@@ -102,9 +113,15 @@ fn of_relay(
             "node {name} does not reach {missing}: open TCP port {RELAY_PORT} between them"
         ));
     }
-    let linked = evidence.linked.as_ref()?;
-    (!linked.contains(&node.to_string())).then(|| {
-        format!("this manager does not reach node {name}: open TCP port {RELAY_PORT} there")
+    let mut managers = evidence.managers.iter();
+    managers.find_map(|(manager, links)| match links {
+        Links::Unknown => Some(format!(
+            "{manager} does not respond: start it, or remove it with `flotilla manager rm`"
+        )),
+        Links::To(nodes) if !nodes.contains(&node.to_string()) => Some(format!(
+            "{manager} does not reach node {name}: open TCP port {RELAY_PORT} there"
+        )),
+        Links::To(_) | Links::Unneeded => None,
     })
 }
 

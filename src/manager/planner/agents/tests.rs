@@ -201,6 +201,7 @@ fn upgraded_world() -> World {
     let mut world = world(&[], 8080);
     let mut policy = world.cluster.policy().clone();
     policy.encryption = false;
+    policy.relays_published_ports = false;
     world.apply(Command::SetPolicy(policy));
     world
 }
@@ -231,12 +232,17 @@ fn relay_reports(reaches: impl Fn(u8, u8) -> bool) -> BTreeMap<NodeId, Option<Re
 
 #[test]
 fn an_upgraded_cluster_switches_only_when_all_relays_are_reached() {
+    use encryption::Links;
     let mut world = upgraded_world();
     assert!(world.cluster.awaits_encryption());
+    let links = |linked: Option<&[u8]>| match linked {
+        Some(all) => Links::To(all.iter().map(|it| node(*it).to_string()).collect()),
+        None => Links::Unknown,
+    };
     let decide = |world: &World, relays, linked: Option<&[u8]>| {
         let evidence = encryption::Evidence {
             relays,
-            linked: linked.map(|it| it.iter().map(|it| node(*it).to_string()).collect()),
+            managers: [("this manager".to_owned(), links(linked))].into(),
             ..Default::default()
         };
         world.view(|view| encryption::decide(view, &evidence))
@@ -245,17 +251,22 @@ fn an_upgraded_cluster_switches_only_when_all_relays_are_reached() {
     for (relays, linked, expected) in [
         (
             BTreeMap::new(),
-            None,
+            Some(&[1, 2, 3][..]),
             "the relay of node host1 does not run yet",
         ),
         (
             relay_reports(|from, to| (from, to) != (1, 3)),
-            None,
+            Some(&[1, 2, 3]),
             "node host1 does not reach host3: open TCP port 4794 between them",
         ),
         (
             all(),
-            Some(&[1, 2][..]),
+            None,
+            "this manager does not respond: start it, or remove it with `flotilla manager rm`",
+        ),
+        (
+            all(),
+            Some(&[1, 2]),
             "this manager does not reach node host3: open TCP port 4794 there",
         ),
     ] {
@@ -270,6 +281,16 @@ fn an_upgraded_cluster_switches_only_when_all_relays_are_reached() {
             .view(|view| encryption::warnings(view, &[]))
             .is_empty()
     );
+}
+
+#[test]
+fn the_setting_does_not_skip_the_check_of_the_paths() {
+    for mut world in [upgraded_world(), world(&[("encryption", "off")], 8080)] {
+        let mut policy = world.cluster.policy().clone();
+        flotilla_model::policy_settings::set_policy(&mut policy, "encryption", "on").unwrap();
+        world.apply(Command::SetPolicy(policy));
+        assert!(world.cluster.awaits_encryption() && !world.cluster.policy().encryption);
+    }
 }
 
 #[test]

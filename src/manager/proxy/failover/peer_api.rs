@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::protocol::error::ApiError;
 use flotilla_control::{
     APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, READS_PATH,
-    TIME_PATH, TRAFFIC_PATH, WAKE_PATH,
+    RELAY_LINKS_PATH, TIME_PATH, TRAFFIC_PATH, WAKE_PATH,
 };
 use flotilla_ingress::TAKEN_PORTS_PATH;
 use flotilla_monitor::GRAPHS_PATH;
@@ -53,6 +53,7 @@ pub(crate) async fn respond_to_manager(
         TAKEN_PORTS_PATH => reply::ok_json(&proxy.entry.occupied_ports()),
         PORTS_PATH => release(proxy, request.body_mut()).await,
         READS_PATH => Ok(stream_reads(proxy)),
+        RELAY_LINKS_PATH => reply::ok_json(&proxy.manager.agents.own_links()),
         TIME_PATH => reply::ok_json(&proxy.manager.core.unshifted_time()),
         TRAFFIC_PATH => reply::ok_json(&proxy.manager.autoscaler.traffic()),
         path if path.starts_with(WAKE_PATH) => wake(proxy, path),
