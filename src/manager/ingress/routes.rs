@@ -73,9 +73,12 @@ impl IngressServer {
         };
         self.check_port_free(port).await?;
         let backends = wanted.services.iter_mut().flat_map(|it| &mut it.backends);
-        for backend in backends.filter(|it| it.is_public) {
+        for backend in backends {
             if let Ok(node) = backend.node.parse() {
-                backend.is_relayed = self.needs_relay(node).await;
+                backend.is_relayed = match backend.is_public {
+                    true => self.needs_relay(node).await,
+                    false => backend.is_relayed && !self.is_reached_without_relay(node),
+                };
             }
         }
         wanted.address = self.address_for(wanted.address)?;
@@ -128,6 +131,14 @@ impl IngressServer {
             Some(host) if is_encrypted => !self.listeners.is_local(&host.info).await,
             _ => is_encrypted,
         }
+    }
+
+    /// Returns true if a node has no relay, and this manager connects to it on the loopback address, as to a rootless engine.
+    fn is_reached_without_relay(&self, node: NodeId) -> bool {
+        let is_loopback = |address: &str| matches!(address, "127.0.0.1" | "localhost");
+        let host = self.fleet.host(&node);
+        host.is_some_and(|host| is_loopback(node_address(&host.info)))
+            && routing::relay_key(&self.manager.cluster(), node).is_none()
     }
 
     /// Waits for the relay through which a started container is reached. A node's first published port starts it.

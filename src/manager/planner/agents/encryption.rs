@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::extensions::labels;
+use api_compat::json::view::View as Json;
 use api_compat::networks::overlay::with_encryption;
 use flotilla_model::inventory::Node;
-use flotilla_model::{Network, NetworkId, NodeId, Placement};
+use flotilla_model::{Network, NetworkId, NodeId, Placement, Service};
 use flotilla_protocol::ingress::RELAY_PORT;
 use flotilla_protocol::tunnel::{self, LinkState};
 use flotilla_state::Command;
@@ -18,7 +19,7 @@ use super::ingress::{publishers, remote_address, running, wanted_nodes};
 use super::{Report, Status};
 use crate::overlay::Program;
 use crate::routing;
-use crate::view::{View, overlay};
+use crate::view::{View, called, is_internal, overlay};
 
 /// The number of reasons to wait that a warning lists.
 const MAX_OBSTACLES: usize = 3;
@@ -198,14 +199,20 @@ pub fn warnings(view: &View<'_>, obstacles: &[String]) -> Vec<String> {
             "traffic between hosts is not encrypted yet: {next}"
         ));
     }
-    for service in publishers(view).filter(|it| routing::is_encrypted(view.cluster, it)) {
-        let mut ports = running(view, service)
-            .flat_map(|it| it.ingress.iter().flatten().map(|port| (it.host.id, port)));
-        // A port on the loopback address of the manager's own machine does not count as private.
-        if ports.any(|(node, port)| !port.is_private && remote_address(view, node).is_some()) {
-            let name = &service.name;
-            warnings.insert(format!("tasks of service {name} still accept unencrypted connections: run `docker service update --force {name}`"));
-        }
+    for service in publishers(view) {
+        let name = &service.name;
+        let mut ports = running(view, service).flat_map(|it| it.ingress.iter().flatten());
+        let fault =
+            if routing::is_encrypted(view.cluster, service) && ports.any(|it| !it.is_private) {
+                "accept unencrypted connections"
+            } else if is_on_default_bridge(view, service) {
+                "join the default bridge, although their networks are internal"
+            } else {
+                continue;
+            };
+        warnings.insert(format!(
+            "tasks of service {name} still {fault}: run `docker service update --force {name}`"
+        ));
     }
     for (placement, _) in view.cluster.routed_containers() {
         let mut ports = placement.backend_ports();
@@ -216,6 +223,20 @@ pub fn warnings(view: &View<'_>, obstacles: &[String]) -> Vec<String> {
         }
     }
     warnings.into_iter().collect()
+}
+
+/// Returns true if an earlier version has added the default bridge to a task that has only internal networks.
+fn is_on_default_bridge(view: &View<'_>, service: &Service) -> bool {
+    let networks = &service.spec.networks;
+    !networks.is_empty()
+        && networks
+            .iter()
+            .all(|it| called(view.cluster, &it.target).is_some_and(|it| is_internal(it)))
+        && running(view, service).any(|task| {
+            let item = task.list_item();
+            let item = Json::parse(&item);
+            item.is_ok_and(|it| it.at(&["NetworkSettings", "Networks", "bridge"]).is_some())
+        })
 }
 
 fn exposed_container(view: &View<'_>, placement: &Placement) -> String {

@@ -86,8 +86,7 @@ pub(super) fn ingress(
             protocol: Protocol::read(&requested.protocol)?,
             number: requested.published,
             on_node: port.public,
-            // With the PROXY protocol, a port is bound to the node's address, which may be this one.
-            is_private: port.ip == LOOPBACK && node != LOOPBACK,
+            is_private: port.ip == LOOPBACK,
             direct: own
                 .or(bound.map(|address| (address, port.public)))
                 .map(Into::into),
