@@ -17,10 +17,14 @@ use crate::scheduler::Pin;
 /// Returns a container of the owner of a claim's port, unless the claim is of the same group or the owner has never run.
 pub fn other_owner<'a>(view: &View<'a>, claim: &PortClaim) -> Option<&'a Arc<Placement>> {
     let port = forwarded_ports::port_of(claim)?;
+    recorded_owner(view, claim).filter(|_| !has_idle_owner(view, port))
+}
+
+/// The same, also if the owner has not run yet. Compose creates all containers before it starts any.
+fn recorded_owner<'a>(view: &View<'a>, claim: &PortClaim) -> Option<&'a Arc<Placement>> {
+    let port = forwarded_ports::port_of(claim)?;
     let owner = forwarded_ports::owner(view.cluster, port)?;
-    let is_same =
-        matches!(&owner.group, Group::Shared(group) if claim.group.as_ref() == Some(group));
-    if is_same || has_idle_owner(view, port) {
+    if matches!(&owner.group, Group::Shared(group) if claim.group.as_ref() == Some(group)) {
         return None;
     }
     forwarded_ports::members(view.cluster, port).max_by_key(|it| it.holds_resources)
@@ -43,7 +47,7 @@ pub(crate) fn pins<'a>(
 ) -> Vec<Pin> {
     let pin = |claim: &PortClaim| {
         let (protocol, number) = forwarded_ports::port_of(claim)?;
-        let owner = other_owner(view, claim).filter(|_| view.settings.has_ingress)?;
+        let owner = recorded_owner(view, claim).filter(|_| view.settings.has_ingress)?;
         let mut excluded = hosts_of_managers(view);
         for node in view.cluster.ports().published_on(protocol, number) {
             excluded.remove(&node);
@@ -199,7 +203,7 @@ mod tests {
                 sockets: None,
             });
         }
-        add(&mut world, 1, 1, Some("web"), "running");
+        add(&mut world, 1, 1, Some("web"), "created");
         let allowed = |group| {
             let pins = world.view(|view| pins(view, None, [claim(group)].iter()));
             pins.into_iter().next().map(|pin| pin.nodes)
