@@ -57,6 +57,10 @@ impl Managers {
             let member = subject.and_then(|subject| subject.name.parse::<ManagerId>().ok());
             let member =
                 member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
+            // After a restore, this is the only member in whose name a former manager could connect.
+            if member == self.me() && self.store.view().are_keys_exposed() {
+                return Err(io::Error::other("its certificate names this manager"));
+            }
             let id = MemberId(*member.as_bytes());
             let is_member = self.store.status().borrow().members.contains_key(&id);
             if is_retired {

@@ -25,6 +25,10 @@ pub(super) async fn token(proxy: &Proxy, request: JoinTokenRequest, caller: Call
              socket",
         ));
     };
+    // Restored managers stay alone until the former ones are locked out.
+    if proxy.manager.cluster().are_keys_exposed() && proxy.manager.core.is_alone() {
+        super::keys::try_to_rotate(proxy, caller.clone()).await;
+    }
     if request.rotate {
         let rotated = proxy.manager.core.rotate_join_token(caller).await;
         rotated.map_err(from_manager)?;

@@ -134,7 +134,7 @@ impl Proxy {
     }
 
     /// Rejects a client that is suspended, or whose certificate was revoked. That one's connection is about to be closed.
-    fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
+    pub(super) fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
         let caller = &peer.caller;
         if peer.is_manager() || (caller.certificate.is_none() && caller.team.is_none()) {
             return Ok(());

@@ -379,7 +379,10 @@ async fn serve_connection(
     if connection.first.starts_with(http2::PREFACE) {
         return Box::pin(http2::serve(connection, peer, proxy, stopping)).await;
     }
-    if let Some(hijack) = raw_http::recognise(&connection.first, peer.transport) {
+    // The HTTP server refuses a suspended client, and records that.
+    if let Some(hijack) = raw_http::recognise(&connection.first, peer.transport)
+        && proxy.check_certificate(&peer).is_ok()
+    {
         match raw_hijack::hijack_connection(&proxy, &peer, hijack, &mut connection).await {
             raw_hijack::HijackOutcome::Done => return,
             raw_hijack::HijackOutcome::NotHijacked => {}
