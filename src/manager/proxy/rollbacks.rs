@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use api_compat::containers::create::Body;
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::hidden::without_values;
 use flotilla_control::{CreateSpec, InProgress, Leader, Periodic};
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, ClientRole, ContainerId, RequestId};
+use flotilla_planner::access::redaction::redact_error;
 use flotilla_planner::revisions::compose::{SavedReplica, anonymous_mounts};
 use flotilla_planner::revisions::{self, SavedSpecs};
 use flotilla_planner::rollouts::compose::{self, ServicePlan};
@@ -143,7 +145,8 @@ impl Rollback {
         let failure = failure.map(|error| {
             format!(
                 "the rollback of {} has stopped: {:.8000}",
-                self.project, error.message
+                self.project,
+                without_values(&error.message)
             )
         });
         if let Err(error) = manager
@@ -319,7 +322,7 @@ impl Rollback {
         let id = created["Id"]
             .as_str()
             .and_then(|id| id.parse().ok())
-            .ok_or_else(|| ApiError::conflict(reply.message()))?;
+            .ok_or_else(|| ApiError::conflict(redact_error(&reply.message(), &bytes)))?;
         if let Err(error) = self.complete(id, &spec).await {
             self.api
                 .call(Method::DELETE, &format!("/containers/{id}"), None)

@@ -13,11 +13,11 @@ use api_compat::extensions::policies::Policies;
 use api_compat::json::view::Malformed;
 use api_compat::networks::members as network_members;
 use api_compat::protocol::filters::Filters;
-use api_compat::protocol::hidden::without_values;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineReply, Host, StartOutcome};
 use flotilla_model::inventory::{Container, RunState, tag_name};
 use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
+use flotilla_planner::access::redaction::redact_error;
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::requests::containers::create::uses_exposed_ports;
 use flotilla_planner::scheduler::{Choice, CreateInput, retained_port_numbers};
@@ -99,7 +99,8 @@ impl Rescheduler {
                     let renewed = self.retry_with_new_id(term, placement, spec).await;
                     self.core.log_failure(renewed);
                 }
-                Err(failure(placement, outcome))
+                let body = spec.as_ref().map_or(&[][..], |it| &it.body);
+                Err(failure(placement, outcome, body))
             }
         }
     }
@@ -500,7 +501,7 @@ impl Rescheduler {
             .end_if_refused(term, placement, TaskState::Failed, &outcome);
         match ended.await? {
             true => Ok(()),
-            false => Err(failure(placement, outcome)),
+            false => Err(failure(placement, outcome, &[])),
         }
     }
 
@@ -541,10 +542,10 @@ impl Rescheduler {
 }
 
 /// Returns the error for a create or start that failed or was refused.
-fn failure(placement: &Placement, outcome: Result<EngineReply, Error>) -> JobError {
+fn failure(placement: &Placement, outcome: Result<EngineReply, Error>, body: &[u8]) -> JobError {
     let error = outcome.map_or_else(
         |error| error,
-        |reply| Error::Conflict(without_values(&reply.message()).into_owned()),
+        |reply| Error::Conflict(redact_error(&reply.message(), body)),
     );
     JobError::container(&placement.name, error)
 }

@@ -1,6 +1,7 @@
 //! The history of a Compose project or a stack, its rollback, and the state of its rollouts.
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::hidden::without_values;
 use bytes::Bytes;
 use flotilla_model::admin_api::{ProjectRevision, RollbackRequest, RolloutStatus};
 use flotilla_model::revision::ProjectKey;
@@ -144,6 +145,8 @@ fn status(
     caller: &Caller,
 ) -> Option<RolloutStatus> {
     let name = reference.rsplit('/').next()?;
+    // Version 0.4.0 has stored whole errors.
+    let hidden = |error| without_values(error).into_owned();
     let is_visible =
         |project: &ProjectKey| project.name == name && caller.sees(project.team.as_ref());
     if let Some((_, rollout)) = view
@@ -153,7 +156,7 @@ fn status(
     {
         return Some(RolloutStatus {
             done: false,
-            error: rollout.failure.clone(),
+            error: rollout.failure.as_deref().map(hidden),
             services: progress::describe(view, rollout),
         });
     }
@@ -166,7 +169,7 @@ fn status(
         .find(|(ended, _)| *ended == id)?;
     Some(RolloutStatus {
         done: true,
-        error: error.clone(),
+        error: error.as_deref().map(hidden),
         ..RolloutStatus::default()
     })
 }

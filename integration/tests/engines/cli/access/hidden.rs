@@ -24,7 +24,8 @@ const PRINTS_LONG_LINE: &str = "busybox sh -c 'seq -s x 5000; sleep 600'";
 const LOGS_VARIABLE: &str = "-e KEY=MARKEDenv --log-driver json-file --log-opt env=KEY";
 const SERVICE: &str = "service create -d --no-resolve-image --stop-grace-period 0s";
 /// The services whose tasks cannot run, and what remains of their errors.
-const FAILING: [(&str, &str); 5] = [
+const FAILING: [(&str, &str); 6] = [
+    ("private", "127.0.0.1:1"),
     (
         "mounts",
         "failed to mount local volume: (hidden): invalid argument",
@@ -66,6 +67,9 @@ fn every_path(lab: &Lab) -> Result<()> {
     let restart = operator.run("docker restart broken")?.error_text()?;
     contains(&restart, "failed to mount local volume")?;
     leaks.extend(marks("an operator's restart", &restart));
+    let wait = viewer.post("/containers/broken/wait")?;
+    contains(&wait, "failed to mount local volume")?;
+    leaks.extend(marks("a viewer's wait", &wait));
     contains(&viewer.ok("docker logs --details plain")?, "hello")?;
     contains(&viewer.ok("docker service logs --details web")?, "hello")?;
     let requests = requests(&cluster)?;
@@ -132,6 +136,11 @@ fn plant(cluster: &Cluster, admin: &User) -> Result<()> {
         "printf MARKEDdata | docker secret create key -; docker config create --template-driver golang site site.conf
          docker {SERVICE} --name template --restart-max-attempts 1 --secret key --config site {PRINTS}
          docker commit -c 'ENV KEY=MARKEDimage' plain marked:1"
+    ))?;
+    // Nothing listens on the node's port 1.
+    admin.ok(&format!(
+        r#"mkdir login; printf '{{"auths":{{"127.0.0.1:1":{{"auth":"%s"}}}}}}' $(printf ci:MARKEDlogin | base64) >login/config.json
+         docker --config login {SERVICE} --name private --restart-max-attempts 1 --with-registry-auth 127.0.0.1:1/app:1"#
     ))?;
     // The client whose request fails gets the whole error.
     admin.fails(
@@ -225,6 +234,17 @@ fn requests(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 impl User {
+    fn curl(&self, arguments: &str) -> Result<String> {
+        self.ok(&format!(
+            "{} -sSgi --noproxy '*' --cacert tls/ca.pem --cert tls/cert.pem --key tls/key.pem {arguments}",
+            integration::install::curl()?.display()
+        ))
+    }
+
+    fn post(&self, path: &str) -> Result<String> {
+        self.curl(&format!("-X POST https://{}{path}", self.address))
+    }
+
     /// Returns each request with its response, whatever the status. One connection takes them all.
     fn get_all<'a>(&self, paths: &'a [String]) -> Result<Vec<(&'a String, String)>> {
         let urls = paths.iter().enumerate();
@@ -235,10 +255,7 @@ impl User {
             )
         });
         self.write("requests", &urls.collect::<String>())?;
-        self.ok(&format!(
-            "{} -sSgi --noproxy '*' --cacert tls/ca.pem --cert tls/cert.pem --key tls/key.pem -K requests",
-            integration::install::curl()?.display()
-        ))?;
+        self.curl("-K requests")?;
         let read = |(number, path)| {
             let bytes = std::fs::read(self.dir.path().join(format!("response{number}")))?;
             Ok((path, String::from_utf8_lossy(&bytes).into_owned()))

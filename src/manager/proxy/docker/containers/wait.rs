@@ -6,12 +6,15 @@
 
 use std::sync::Arc;
 
+use api_compat::protocol::hidden::without_values;
+use bytes::Bytes;
 use flotilla_engine::{Host, SharedInventory};
 use flotilla_model::inventory::{Container, RunState};
 use futures_util::stream;
 use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use serde_json::Value;
 
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
@@ -37,6 +40,7 @@ pub(super) async fn wait(proxy: &Proxy, exchange: Exchange) -> Outcome {
         "Error": { "Message": format!("node {} lost", host.info.name) },
         "StatusCode": LOST,
     });
+    let sees_values = exchange.peer.caller.role.sees_values();
     let reply = forward_with_final_chunk(&host, &target, exchange, format!("{lost}\n")).await?;
     if reply.status() != StatusCode::OK {
         return Ok(reply);
@@ -48,12 +52,22 @@ pub(super) async fn wait(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let code = body.collect().await?.to_bytes();
         end.wait_until_observed(&inventory, &host, &container).await;
         manager.core.wait_until_reconciled(container.id).await;
-        Ok(Frame::data(code))
+        Ok(Frame::data(if sees_values { code } else { redacted(code) }))
     });
     Ok(Reply::from_parts(
         parts,
         StreamBody::new(frames).boxed_unsync(),
     ))
+}
+
+/// The response repeats the error of a failed start.
+fn redacted(response: Bytes) -> Bytes {
+    let mut parsed: Value = serde_json::from_slice(&response).unwrap_or_default();
+    let Some(Value::String(message)) = parsed.pointer_mut("/Error/Message") else {
+        return response;
+    };
+    *message = without_values(message).into_owned();
+    format!("{parsed}\n").into()
 }
 
 /// The event that a client waits for.
