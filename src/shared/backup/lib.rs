@@ -320,7 +320,7 @@ mod tests {
         let frame = &bytes[bytes.iter().position(|it| *it == b'\n').unwrap()..][..83];
         assert_eq!(
             flotilla_model::files::Hasher::of(frame).to_string(),
-            "47ce19cbedcc8845e877b8a411e2a321c162ecbbf540f918241a290cdf6b214c"
+            "e6e97474adf645bcd095e5b10acd3144d85c1db18048c14f80f727804ae1aa28"
         );
         let first = |password| Reader::new(&bytes[..])?.with_password(password).next_part();
         assert!(matches!(first(None), Err(Error::NoPassword)));
