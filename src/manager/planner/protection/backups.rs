@@ -41,11 +41,12 @@ pub(super) fn due(view: &View<'_>) -> BTreeSet<String> {
     due
 }
 
-fn is_due(view: &View<'_>, volume: &Volume) -> bool {
+pub(super) fn is_due(view: &View<'_>, volume: &Volume) -> bool {
     let last = volume.protection.backed_up;
-    volume
-        .primary()
-        .is_some_and(|node| view.is_observable(node))
+    let Some(node) = volume.primary() else {
+        return false;
+    };
+    view.is_observable(node)
         && match volume.options().backup {
             None => false,
             Some(BackupSchedule::Every(interval)) => has_passed(view.now, last, interval),
@@ -53,6 +54,7 @@ fn is_due(view: &View<'_>, volume: &Volume) -> bool {
                 cron.has_passed(last.unwrap_or(volume.created), view.now)
             }
         }
+        && !job_nodes::awaits_consent(view, node)
 }
 
 /// Returns true if a volume's backup has been running for so long that it delays the next one.

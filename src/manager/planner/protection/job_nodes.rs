@@ -1,6 +1,7 @@
 //! Chooses the node for a job in the repository that could run anywhere. That node gets the repository's credentials.
 //!
-//! **Invariant**: a [dedicated](Dedication) node never gets the password, and the key only for a volume of its own.
+//! **Invariant**: a [dedicated](Dedication) node never gets the password, and the key only for a volume of its own, on an
+//! admin's request.
 
 use flotilla_model::{NodeId, TeamName};
 use flotilla_state::protection;
@@ -81,6 +82,12 @@ pub fn for_restore(view: &View<'_>, owner: Option<&TeamName>) -> Result<NodeId, 
         )
     };
     best(view, |node| dedication.admits(node, owner), rank)
+}
+
+/// Returns true if a node's volumes get no scheduled backups, because the first one would give it the repository's key.
+/// Teams can set the labels themselves.
+pub(super) fn awaits_consent(view: &View<'_>, node: NodeId) -> bool {
+    !has_key(view, node) && !Dedication::of(view).admits(node, None)
 }
 
 fn best<R: Ord>(

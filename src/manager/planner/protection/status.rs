@@ -6,9 +6,10 @@ use flotilla_model::admin_api::VolumeStatus;
 use flotilla_state::protection;
 
 use super::{
-    Statuses, copies, copy_of, failover, keeper_obstacle, missing_image, primary_status,
+    Statuses, copies, copy_of, failover, job_nodes, keeper_obstacle, missing_image, primary_status,
     whereabouts,
 };
+use crate::access::dedication::Dedication;
 use crate::view::View;
 
 /// Returns a volume's status. `failures` are the reasons why the leader's work on it has failed.
@@ -97,6 +98,7 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
             Some(_) => {}
         }
     }
+    all.extend(of_dedicated_nodes(view, volume));
     all.extend(options.conflicts().into_iter().map(str::to_owned));
     all.extend(volume.protection.findings.problems.iter().cloned());
     all.extend(
@@ -118,6 +120,30 @@ fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String
     }
     if standby.is_some_and(|it| view.is_up(it)) && node.is_some_and(|it| view.cluster.is_down(it)) {
         all.extend(failover::why_not_automatic(view, statuses, volume));
+    }
+    all
+}
+
+fn of_dedicated_nodes(view: &View<'_>, volume: &Volume) -> Vec<String> {
+    let Some(node) = volume.primary() else {
+        return Vec::new();
+    };
+    let mut all = Vec::new();
+    if volume.options().backup.is_some() && job_nodes::awaits_consent(view, node) {
+        all.push(format!(
+            "it has no backups, because node {} is dedicated to a team and would get the key to all volumes' backups: to accept \
+             that, an admin runs `flotilla volume backup {}`",
+            view.node_name(node),
+            volume.spec.name
+        ));
+    }
+    if let Some(standby) = volume.protection.standby
+        && !Dedication::of(view).admits_copy(standby.node, volume.team.as_ref(), node)
+    {
+        all.push(format!(
+            "its standby {} is dedicated to another team: the copy stays there until another node can take it",
+            view.node_name(standby.node)
+        ));
     }
     all
 }

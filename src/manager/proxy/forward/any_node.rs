@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
-use crate::forward::nodes::{no_node_error, order_by_health, up};
+use crate::forward::nodes::{no_node_error, order_by_health, trusted_by, up};
 use crate::forward::reply::Outcome;
 use crate::forward::{forward, with_query};
 
@@ -28,7 +28,8 @@ pub(crate) async fn any_node(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let target = with_query(route.operation.target(&[&route.name]), exchange.raw_query());
     let body = exchange.read_body().await?;
     let mut last = None;
-    for host in order_by_health(up(proxy)) {
+    let owner = exchange.peer.caller.team.as_ref();
+    for host in order_by_health(trusted_by(proxy, owner, up(proxy))) {
         let attempt = exchange.with_body(body.clone());
         match forward(&host, &target, attempt).await {
             Ok(reply) => return Ok(reply),
@@ -45,7 +46,8 @@ pub(crate) async fn query_registry(proxy: &Proxy, mut exchange: Exchange) -> Out
         return any_node(proxy, exchange).await;
     }
     let body = exchange.read_body().await?;
-    let mut hosts = order_by_health(up(proxy));
+    let owner = exchange.peer.caller.team.as_ref();
+    let mut hosts = order_by_health(trusted_by(proxy, owner, up(proxy)));
     hosts.truncate(REGISTRY_NODES);
     let route = &exchange.route;
     let target = with_query(route.operation.target(&[&route.name]), exchange.raw_query());

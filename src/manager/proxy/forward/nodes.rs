@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::{Error, Host};
-use flotilla_model::NO_NODES;
 use flotilla_model::inventory::{Liveness, NodeInfo};
+use flotilla_model::{NO_NODES, TeamName};
+use flotilla_planner::access::dedication::Dedication;
 
 use crate::Proxy;
 use crate::forward::fan_out::Missing;
@@ -23,6 +24,21 @@ pub(crate) fn up(proxy: &Proxy) -> Vec<Arc<Host>> {
         .into_iter()
         .filter(|host| host.is_up())
         .collect()
+}
+
+/// Leaves out the nodes that are dedicated to another owner, unless the cluster has no others. Use it for a request that reveals
+/// something to its node, such as a registry's password or a build's files.
+pub(crate) fn trusted_by(
+    proxy: &Proxy,
+    owner: Option<&TeamName>,
+    mut hosts: Vec<Arc<Host>>,
+) -> Vec<Arc<Host>> {
+    let dedication = proxy.manager.view(Dedication::of);
+    let is_admitted = |host: &Arc<Host>| dedication.admits(host.info.id, owner);
+    if proxy.fleet.by_name().iter().any(is_admitted) {
+        hosts.retain(is_admitted);
+    }
+    hosts
 }
 
 /// Sorts ready nodes first, then suspect ones, then the others.

@@ -2,6 +2,7 @@
 
 mod audit;
 mod builds;
+mod dedication;
 mod hidden;
 mod hosts;
 mod owners;
@@ -26,6 +27,7 @@ pub(crate) fn cases() -> Vec<Case> {
     [
         audit::cases(),
         builds::cases(),
+        dedication::cases(),
         hidden::cases(),
         hosts::cases(),
         owners::cases(),

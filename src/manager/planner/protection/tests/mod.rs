@@ -523,6 +523,38 @@ fn a_standby_leaves_a_node_that_is_dedicated_to_another_owner() {
     assert_eq!(groups[0].best, Some(node(3)));
     // Until then, the copy can be promoted.
     assert_eq!(groups[0].obstacle, None);
+    let status = world.view(|view| status::of(view, &Statuses::new(), volume(&world), Vec::new()));
+    let problems = status.problems.join("; ");
+    assert!(problems.contains("host2 is dedicated"), "{problems}");
+}
+
+#[test]
+fn a_label_does_not_bring_the_repositorys_key_to_a_dedicated_node() {
+    let mut world = World::with_teams(3);
+    world.confines("shop", "node.hostname==host2");
+    let spec = VolumeSpec {
+        labels: Some([("com.flotilla.backup".to_owned(), "1h".to_owned())].into()),
+        ..VolumeSpec::plain("data")
+    };
+    world.adds_volume_for("shop", spec, Some(2));
+    let waits = |world: &World| {
+        let status =
+            world.view(|view| status::of(view, &Statuses::new(), volume(world), Vec::new()));
+        let is_reported = status
+            .problems
+            .iter()
+            .any(|it| it.contains("`flotilla volume backup data`"));
+        assert_eq!(
+            world.view(|view| backups::is_due(view, volume(world))),
+            !is_reported
+        );
+        is_reported
+    };
+    assert!(waits(&world));
+    let name = "data".to_owned();
+    let step = ProtectionStep::BackedUp(Timestamp::MIN);
+    world.apply(Command::ProtectVolume { name, step });
+    assert!(!waits(&world));
 }
 
 #[test]

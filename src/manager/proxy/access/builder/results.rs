@@ -25,7 +25,7 @@ use tokio::sync::Mutex;
 
 use super::{CALL_TIMEOUT, connect, unreachable};
 use crate::Proxy;
-use crate::docker::build::builders::builders;
+use crate::docker::build::builders::builders_for;
 use crate::forward::nodes;
 use crate::forward::reply::from_manager;
 
@@ -258,8 +258,10 @@ async fn copy(
         ))
     })?;
     proxy.manager.view(|view| check_own_tag(view, team, &tag))?;
-    let host = nodes::choose(&builders(proxy), team.name.as_str());
-    let host = host.or_else(|| nodes::choose(&proxy.fleet.by_name(), team.name.as_str()));
+    let owner = Some(&team.name);
+    let host = nodes::choose(&builders_for(proxy, owner), team.name.as_str());
+    let others = nodes::trusted_by(proxy, owner, proxy.fleet.by_name());
+    let host = host.or_else(|| nodes::choose(&others, team.name.as_str()));
     let host = host.ok_or_else(|| nodes::no_node_error(proxy))?;
     // Without a tag, an engine saves all images of the name.
     let name = flotilla_model::inventory::tag_name(name).unwrap_or_else(|| name.to_owned());

@@ -15,7 +15,7 @@ use dashmap::{DashMap, Entry};
 use flotilla_control::Manager;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::Images;
-use flotilla_model::{Caller, NodeId};
+use flotilla_model::{Caller, NodeId, TeamName};
 use flotilla_planner::view::moved;
 use flotilla_runtime::spawn::spawn_detached;
 
@@ -184,7 +184,7 @@ impl BuildConnection {
             Some(host) if !lost.contains(&entry.node) => Some(host),
             Some(_) if entry.connections > 1 => None,
             _ => {
-                let mut others = builders(proxy);
+                let mut others = builders_for(proxy, self.caller.team.as_ref());
                 others.retain(|host| !lost.contains(&host.info.id));
                 nodes::choose(&others, &self.client)
             }
@@ -241,12 +241,12 @@ pub(crate) fn assign(
     }
     let host = match current.or_else(|| only.cloned()) {
         Some(host) => host,
-        None => nodes::choose(&builders(proxy), client).ok_or_else(|| {
+        None => nodes::choose(&builders_for(proxy, exchange.peer.caller.team.as_ref()), client).ok_or_else(|| {
             if nodes::up(proxy).is_empty() {
                 return nodes::no_node_error(proxy);
             }
             ApiError::unavailable(format!(
-                "no node can build: each is down or has the engine label {BUILDER_LABEL}=false"
+                "no node can build: each is down, is dedicated to another team, or has the engine label {BUILDER_LABEL}=false"
             ))
         })?,
     };
@@ -273,6 +273,11 @@ pub(crate) fn builders(proxy: &Proxy) -> Vec<Arc<Host>> {
     let mut hosts = proxy.fleet.by_name();
     hosts.retain(may_build);
     hosts
+}
+
+/// Returns those that may see an owner's files and secrets.
+pub(crate) fn builders_for(proxy: &Proxy, owner: Option<&TeamName>) -> Vec<Arc<Host>> {
+    nodes::trusted_by(proxy, owner, builders(proxy))
 }
 
 pub(crate) fn may_build(host: &Arc<Host>) -> bool {

@@ -10,6 +10,8 @@ use api_compat::json::view::View;
 use api_compat::protocol::route::Operation;
 use bytes::{Bytes, BytesMut};
 use flotilla_engine::Host;
+use flotilla_planner::access::dedication::Dedication;
+use flotilla_planner::view::Image;
 use flotilla_transport::{Body, BoxError, empty, full};
 use futures_util::stream;
 use http_body::Frame;
@@ -50,7 +52,15 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let mut all = images.iter();
         all.all(|(tag, image)| image.resolves_on(&host.images(), tag))
     };
-    let holders = proxy.fleet.hosts_of(&first.holders);
+    // The node gets the registry's password.
+    let dedication = proxy.manager.view(Dedication::of);
+    let owner = exchange.peer.caller.team.clone();
+    let holders_of = |image: &Image| {
+        let mut holders = proxy.fleet.hosts_of(&image.holders);
+        holders.sort_by_key(|host| !dedication.admits(host.info.id, owner.as_ref()));
+        holders
+    };
+    let holders = holders_of(first);
     let whole = holders.iter().find(has_all);
     // A node that has the image under another name gives the error.
     let whole = whole.or_else(|| holders.first().filter(|_| images.len() == 1));
@@ -63,7 +73,7 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut queue = VecDeque::new();
     for (tag, image) in &images {
         let has_image = |host: &&Arc<Host>| image.resolves_on(&host.images(), tag);
-        let holders = proxy.fleet.hosts_of(&image.holders);
+        let holders = holders_of(image);
         let host = holders.iter().find(has_image);
         let (Some(host), Some((_, tag))) = (host, tag.rsplit_once(':')) else {
             continue;

@@ -10,7 +10,7 @@ use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
-use flotilla_model::Platform;
+use flotilla_model::{Platform, TeamName};
 use flotilla_transport::empty;
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Request};
@@ -53,6 +53,7 @@ pub(crate) async fn in_registry(
     proxy: &Proxy,
     query: &Query,
     version: ApiVersion,
+    owner: Option<TeamName>,
     auth: Option<HeaderValue>,
 ) -> Option<InRegistry> {
     let name = resolution::joined(query.text("fromImage"), query.text("tag"));
@@ -60,7 +61,7 @@ pub(crate) async fn in_registry(
     let name = ImageRef::parse(&name)
         .ok()
         .filter(|name| name.tag.is_some() && name.digest.is_none())?;
-    let host = nodes::order_by_health(nodes::up(proxy))
+    let host = nodes::order_by_health(nodes::trusted_by(proxy, owner.as_ref(), nodes::up(proxy)))
         .into_iter()
         .next()?;
     let target = Operation::DistributionInspect.target(&[&name.familiar()]);

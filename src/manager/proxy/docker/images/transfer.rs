@@ -17,7 +17,6 @@ use flotilla_control::Manager;
 use flotilla_engine::{EngineReply, Error, Host, ListKind};
 use flotilla_model::inventory::{Images, tag_name};
 use flotilla_model::{Availability, Caller, Platform, RequestId};
-use flotilla_planner::access::dedication::Dedication;
 use flotilla_planner::scheduler::{self, Receiver};
 use flotilla_planner::view::moved;
 use flotilla_runtime::clock;
@@ -61,8 +60,8 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let target = with_query(Operation::ImageCreate.target(&[]), exchange.raw_query());
     if query.text("fromImage").is_empty() {
         let name = resolution::joined(query.text("repo"), query.text("tag"));
-        let host =
-            nodes::choose(&nodes::up(proxy), &name).ok_or_else(|| nodes::no_node_error(proxy))?;
+        let hosts = nodes::trusted_by(proxy, exchange.peer.caller.team.as_ref(), nodes::up(proxy));
+        let host = nodes::choose(&hosts, &name).ok_or_else(|| nodes::no_node_error(proxy))?;
         // During an upload an engine sends nothing until the image exists, and some clients wait only for the headers.
         let starts = match query.text("fromSrc") {
             "-" => ResponseStart::Done,
@@ -89,7 +88,8 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
         follow: None,
     };
     let auth = exchange.headers().get(&registry::REGISTRY_AUTH).cloned();
-    let found = registry::in_registry(proxy, &query, exchange.version, auth).await;
+    let owner = exchange.peer.caller.team.clone();
+    let found = registry::in_registry(proxy, &query, exchange.version, owner, auth).await;
     let requested = Platform::parse_requested(query.text("platform"));
     let platforms = match (&requested, &found) {
         (Some(requested), _) => std::slice::from_ref(requested),
@@ -201,14 +201,9 @@ fn receivers(
     platforms: &[Platform],
 ) -> Vec<Arc<Host>> {
     let cluster = proxy.manager.cluster();
-    let mut hosts = nodes::up(proxy);
-    // They would also get the registry's password. If a container needs the image there, it is copied.
-    let dedication = proxy.manager.view(Dedication::of);
+    // If a container needs the image on another node, it is copied.
     let owner = exchange.peer.caller.team.as_ref();
-    let is_admitted = |host: &Arc<Host>| dedication.admits(host.info.id, owner);
-    if hosts.iter().any(is_admitted) {
-        hosts.retain(is_admitted);
-    }
+    let mut hosts = nodes::trusted_by(proxy, owner, nodes::up(proxy));
     let all: Vec<_> = hosts
         .iter()
         .map(|host| {

@@ -39,7 +39,8 @@ pub(super) async fn pinned(
     let auth = exchange.headers().get(REGISTRY_AUTH).cloned();
     let mut query = Query::default();
     query.set("fromImage", &name.familiar());
-    match in_registry(proxy, &query, ApiVersion::MAX, auth).await {
+    let owner = exchange.peer.caller.team.clone();
+    match in_registry(proxy, &query, ApiVersion::MAX, owner, auth).await {
         Some(known) => {
             let pinned = format!("{}@{}", name.familiar(), known.digest);
             Ok((stored_spec::with_image(&text, &pinned)?, None))
