@@ -6,6 +6,7 @@
 mod keys;
 mod monitoring;
 mod operator;
+mod ports;
 mod retries;
 mod sockets;
 mod stored_data;
@@ -115,6 +116,7 @@ fn cases() -> Vec<Case> {
         case("a_clock_that_jumps_does_no_harm", clock_jumps),
         case("all_managers_share_the_node_timeout", node_timeout),
         case("all_managers_follow_a_new_endpoint", new_endpoint),
+        case("a_port_keeps_its_owner_through_a_reboot", ports::owner),
         case("a_port_in_use_on_one_manager_is_not_allocated", taken_port),
         case(
             "a_migration_survives_a_kill_at_each_step",

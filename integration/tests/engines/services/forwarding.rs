@@ -39,6 +39,8 @@ pub(crate) fn udp_flows(lab: &Lab) -> Result<()> {
     /// More than a manager keeps flows for.
     const CLIENTS: u32 = 17_000;
     let cluster = swarm(lab)?;
+    // In a debug build, a handshake for each would take longer than a flow may be idle.
+    cluster.flotilla("settings encryption=off")?.ok()?;
     let port = free_port()?;
     create(&cluster, &format!("--name udp -p {port}:7/udp {IDLE}"))?;
     let old = Backend::of_service(lab, &cluster, "udp")?;
