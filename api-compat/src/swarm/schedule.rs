@@ -1,10 +1,13 @@
 //! Cron schedules for jobs: five crontab fields and an optional time zone, UTC by default.
 //!
-//! **Invariant**: checking whether a job is due scans at most one hour, regardless of time zone transitions.
+//! As in cron, a time that daylight saving time skips is due at the change, and one that it repeats is due once. A schedule
+//! for every hour keeps its interval instead.
+//!
+//! **Invariant**: checking whether a job is due scans one hour, and the local times that a change in it has skipped.
 
 use cronexpr::{Crontab, FallbackTimezoneOption, ParseOptions};
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 use super::service_spec::ServiceSpec;
 use crate::extensions::labels::SCHEDULE;
@@ -13,6 +16,8 @@ use crate::protocol::error::ApiError;
 
 /// The catch-up window for a missed run, in minutes.
 const CATCH_UP_MINUTES: i64 = 60;
+const MINUTE: SignedDuration = SignedDuration::from_mins(1);
+const SECOND: SignedDuration = SignedDuration::from_secs(1);
 /// The number of fields before the time zone.
 const FIELDS: usize = 5;
 /// The expected form, for error messages.
@@ -35,6 +40,8 @@ pub(crate) enum ScheduleError {
     NotAscii,
     #[error("{FORM}: {0}")]
     Syntax(#[from] cronexpr::Error),
+    #[error("{FORM}: {0}")]
+    Zone(#[from] jiff::Error),
     #[error("matches no date within four years: {0}")]
     NeverDue(String),
     #[error(
@@ -47,11 +54,16 @@ pub(crate) enum ScheduleError {
 
 /// A job's cron schedule.
 #[derive(Debug, Clone)]
-pub struct Schedule(Crontab, Vec<String>);
+pub struct Schedule {
+    /// Matches local times as if they were UTC, which has no transitions.
+    local: Crontab,
+    zone: TimeZone,
+    words: Vec<String>,
+}
 
 impl PartialEq for Schedule {
     fn eq(&self, other: &Self) -> bool {
-        self.1 == other.1
+        self.words == other.words
     }
 }
 
@@ -68,7 +80,13 @@ impl Schedule {
     }
 
     fn new(text: &str) -> Result<Self, ScheduleError> {
-        Ok(Self(crontab(text)?, words(text)))
+        crontab(text)?;
+        let words = words(text);
+        let zone = words
+            .get(FIELDS)
+            .map_or(Ok(TimeZone::UTC), |it| TimeZone::get(it))?;
+        let local = crontab(&words[..words.len().min(FIELDS)].join(" "))?;
+        Ok(Self { local, zone, words })
     }
 
     /// Returns the latest scheduled time after `since` and up to `now`, unless it is over an hour old.
@@ -77,23 +95,40 @@ impl Schedule {
         (0..CATCH_UP_MINUTES)
             .filter_map(|ago| Timestamp::from_second((minute - ago) * 60).ok())
             .take_while(|at| *at > since)
-            .find(|at| self.0.matches(*at).unwrap_or(false))
+            .find(|at| self.is_due_at(*at) == Some(true))
     }
 
     /// Returns true if any scheduled time is after `since` and up to `now`, however old it is.
     pub fn has_passed(&self, since: Timestamp, now: Timestamp) -> bool {
-        // The search uses local times as if they were UTC, which has no transitions.
         let in_local_time = || {
-            let (fields, zone) = self.1.split_at_checked(FIELDS)?;
-            let zone = zone
-                .first()
-                .map_or(Ok(TimeZone::UTC), |it| TimeZone::get(it))
-                .ok()?;
-            let local = |time| TimeZone::UTC.to_timestamp(zone.to_datetime(time)).ok();
-            let next = crontab(&fields.join(" ")).ok()?.find_next(local(since)?);
-            Some(next.ok()?.timestamp() <= local(now)?)
+            let next = self.local.find_next(self.reached(since)?).ok()?;
+            Some(next.timestamp() <= self.reached(now)?)
         };
-        self.due(since, now).is_some() || in_local_time() == Some(true)
+        let is_old = now.duration_since(since) > SignedDuration::from_mins(CATCH_UP_MINUTES);
+        self.due(since, now).is_some() || (is_old && in_local_time() == Some(true))
+    }
+
+    fn is_due_at(&self, minute: Timestamp) -> Option<bool> {
+        let matches = |time| self.local.matches(time).unwrap_or(false);
+        if self.words.get(1).is_some_and(|hours| hours == "*") {
+            return Some(matches(self.local_time(minute)?));
+        }
+        let before = self.reached(minute.checked_sub(MINUTE).ok()?)?;
+        let last = self.reached(minute)?;
+        let earlier = std::iter::successors(Some(last), |it| it.checked_sub(MINUTE).ok());
+        Some(earlier.take_while(|it| *it > before).any(matches))
+    }
+
+    /// Returns the latest local time that clocks have shown. It stands still while an hour is repeated.
+    fn reached(&self, time: Timestamp) -> Option<Timestamp> {
+        let change = self.zone.preceding(time.checked_add(SECOND).ok()?).next();
+        let before =
+            change.and_then(|it| self.local_time(it.timestamp().checked_sub(MINUTE).ok()?));
+        self.local_time(time).max(before)
+    }
+
+    fn local_time(&self, time: Timestamp) -> Option<Timestamp> {
+        TimeZone::UTC.to_timestamp(self.zone.to_datetime(time)).ok()
     }
 }
 
@@ -178,6 +213,41 @@ mod tests {
         ] {
             let due = Schedule::new(text).expect(text).due(at(since), at(now));
             assert_eq!(due, expected.map(at), "{text} at {now}");
+        }
+    }
+
+    /// In Berlin, clocks change at 01:00 UTC on both days.
+    #[test]
+    fn daylight_saving_time_neither_skips_nor_repeats_a_run() {
+        for (text, day, expected) in [
+            ("30 2 * * *", "03-29", "01:00"),
+            ("0 2 * * *", "03-29", "01:00"),
+            ("0 2,3 * * *", "03-29", "01:00"),
+            ("30 3 * * *", "03-29", "01:30"),
+            ("30 2 * * *", "10-25", "00:30"),
+            ("59 2 * * *", "10-25", "00:59"),
+            ("0 */2 * * *", "10-25", "00:00"),
+            ("0 3 * * *", "10-25", "02:00"),
+            ("30 * * * *", "10-25", "00:30 01:30 02:30"),
+            ("30 * * * *", "03-29", "00:30 01:30 02:30"),
+        ] {
+            let schedule = Schedule::new(&format!("{text} Europe/Berlin")).expect(text);
+            let midnight: Timestamp = format!("2026-{day}T00:00Z").parse().expect(day);
+            let mut last = midnight - MINUTE;
+            let mut runs = Vec::new();
+            for now in (0..=150).map(|minutes| midnight + MINUTE * minutes) {
+                let due = schedule.due(last, now);
+                assert_eq!(
+                    schedule.has_passed(last, now),
+                    due.is_some(),
+                    "{text} at {now}"
+                );
+                if let Some(due) = due {
+                    runs.push(due.strftime("%H:%M").to_string());
+                    last = due;
+                }
+            }
+            assert_eq!(runs.join(" "), expected, "{text} on {day}");
         }
     }
 
