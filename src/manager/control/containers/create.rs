@@ -301,29 +301,20 @@ impl Containers {
             let response = host.within(PATHS_TIMEOUT, bind_paths::path_probe(host, &paths));
             bind_paths::check_path_probe(&response.await?, &host.info.name)?;
         }
-        if choice.foreign.is_some() {
+        if choice.is_foreign {
             self.images
                 .check_platform(&input.wanted.image, input.query.text("platform"), host)
                 .await?;
         }
         let mut attempt = 1;
-        let reply = loop {
+        loop {
             match self
                 .create_with_images(input, name, request, choice, host)
                 .await
             {
                 Err(Error::ImageRemoved { .. }) if attempt < IMAGE_ATTEMPTS => attempt += 1,
-                outcome => break outcome?,
+                outcome => return outcome,
             }
-        };
-        match &choice.foreign {
-            // The engine reports an image of another platform. A pull would not help the client.
-            Some(refusal)
-                if reply.status == StatusCode::NOT_FOUND && refusal.is_for_lack_of_capacity() =>
-            {
-                Err(Unplaceable::NoNode(refusal.clone()).into())
-            }
-            _ => Ok(reply),
         }
     }
 

@@ -133,11 +133,7 @@ impl Containers {
                 queue.admit(view, input, ticket, clock::instant(), |not_on| {
                     let choice =
                         scheduler.place(view, input, image.as_deref(), not_on, None, random);
-                    choice.and_then(|it| match it.foreign {
-                        // The nodes of its platform are full.
-                        Some(refusal) if refusal.is_for_other_containers() => Err(refusal.into()),
-                        _ => Ok(it.node),
-                    })
+                    choice.map(|it| it.node)
                 })
             })
         }))

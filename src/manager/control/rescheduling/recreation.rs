@@ -261,7 +261,7 @@ impl Rescheduler {
             joins: self
                 .core
                 .view(|view| networks::joins_on_recreate(view, &wanted, placement)),
-            foreign: None,
+            is_foreign: false,
         };
         let name = &placement.name;
         let request = placement.request;

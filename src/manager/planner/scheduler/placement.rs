@@ -19,6 +19,7 @@ use super::affinities::PendingContainers;
 use super::colocation::ProjectHints;
 use super::explain::recent_decisions::RecentDecisions;
 use super::explain::report::to_report;
+use super::filters::platform;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Publisher, Random, waiting};
 use super::{CreateInput, Pin, Refusal, Request, Survival};
@@ -56,8 +57,8 @@ pub struct Choice {
     pub ingress: Option<Box<ContainerIngress>>,
     /// The cluster's networks that the container joins.
     pub joins: Joins,
-    /// The reason why no node of the requested platform was chosen, if this node has another one.
-    pub foreign: Option<Refusal>,
+    /// True if the node has another platform than the requested one.
+    pub is_foreign: bool,
 }
 
 impl Choice {
@@ -195,8 +196,8 @@ impl Scheduler {
         self.nodes
             .for_request(view, &request, image, replaced.as_deref());
         let mut refusal = None;
-        let mut foreign = None;
-        let attempts = relax(request, colocation);
+        let is_foreign = platform::is_absent(&request, self.nodes.all());
+        let attempts = relax(request, colocation, is_foreign);
         let preferred = input
             .preferred
             .as_ref()
@@ -249,15 +250,10 @@ impl Scheduler {
                         ingress: routing,
                         ports,
                         joins,
-                        foreign: foreign.filter(|_| request.platform.is_none()),
+                        is_foreign,
                     });
                 }
-                Err(why) => {
-                    if request.platform.is_some() {
-                        foreign = Some(why.clone());
-                    }
-                    refusal = Some(why);
-                }
+                Err(why) => refusal = Some(why),
             }
         }
         Err(match refusal {
@@ -326,32 +322,33 @@ impl Scheduler {
 }
 
 /// Returns the request, followed by relaxed versions to try if no node fits: without host ports, without the colocation
-/// hint, on any platform.
+/// hint. With `is_foreign`, all are for any platform.
 ///
 /// An engine creates a container whose port is taken, and refuses only to start it. Compose relies on that: it creates
 /// the new container before it stops the old one. So a taken port moves a container to another node if possible, but
 /// does not forbid the create. Likewise, an engine runs programs of other platforms if its kernel has an interpreter
 /// for them.
-pub(super) fn relax(request: Request, colocation: Option<Pin>) -> Vec<Request> {
-    let any_platform = request.platform.is_some().then(|| Request {
-        platform: None,
-        ..request.clone()
+pub(super) fn relax(
+    mut request: Request,
+    colocation: Option<Pin>,
+    is_foreign: bool,
+) -> Vec<Request> {
+    if is_foreign {
+        request.platform = None;
+    }
+    let grouped = colocation.map(|colocation| {
+        let mut grouped = request.clone();
+        grouped.pins.push(colocation);
+        grouped
     });
     let mut attempts = Vec::new();
-    for request in [request].into_iter().chain(any_platform) {
-        let grouped = colocation.clone().map(|colocation| {
-            let mut grouped = request.clone();
-            grouped.pins.push(colocation);
-            grouped
+    for request in grouped.into_iter().chain([request]) {
+        let without_ports = (!request.ports.is_empty()).then(|| Request {
+            ports: Vec::new(),
+            ..request.clone()
         });
-        for request in grouped.into_iter().chain([request]) {
-            let without_ports = (!request.ports.is_empty()).then(|| Request {
-                ports: Vec::new(),
-                ..request.clone()
-            });
-            attempts.push(request);
-            attempts.extend(without_ports);
-        }
+        attempts.push(request);
+        attempts.extend(without_ports);
     }
     attempts
 }
@@ -368,7 +365,7 @@ fn with_tag(image: String) -> String {
 mod tests {
     use super::*;
 
-    /// The letters say what each try includes: `g`roup, `p`latform, p`o`rts.
+    /// The letters say what each try includes: `g`roup, `p`latform, p`o`rts. With `f`, no node has the platform.
     #[test]
     fn request_is_relaxed_step_by_step() {
         let port = PublishedPort::on_all("tcp", 80).expect("a port");
@@ -393,14 +390,18 @@ mod tests {
                 .filter_map(|(is_requested, mark)| is_requested.then_some(*mark))
                 .collect::<String>()
             };
-            let tries: Vec<_> = relax(request, colocation).iter().map(marks).collect();
+            let tries: Vec<_> = relax(request, colocation, has('f'))
+                .iter()
+                .map(marks)
+                .collect();
             assert_eq!(tries.join(" "), expected, "{flags}");
         };
         check("", "");
         check("o", "o ");
-        check("p", "p ");
+        check("p", "p");
         check("go", "go g o ");
-        check("po", "po p o ");
-        check("gpo", "gpo gp po p go g o ");
+        check("po", "po p");
+        check("gpo", "gpo gp po p");
+        check("gpof", "go g o ");
     }
 }

@@ -12,6 +12,7 @@ use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
 
 use super::report::to_report;
 use crate::scheduler::affinities::PendingContainer;
+use crate::scheduler::filters::platform;
 use crate::scheduler::headroom::{HeadroomDryRun, MAX_ATTEMPTS};
 use crate::scheduler::placement::relax;
 use crate::scheduler::rescheduling::{NodeLossPlan, Workload, single_host_networks};
@@ -234,7 +235,8 @@ impl Planned {
     fn chosen_among(nodes: &Ledger, request: &Request, colocation: &Option<Pin>) -> Self {
         let mut refusal = None;
         let mut last = None;
-        for request in relax(request.clone(), colocation.clone()) {
+        let is_foreign = platform::is_absent(request, nodes.nodes());
+        for request in relax(request.clone(), colocation.clone(), is_foreign) {
             let outcome = nodes.choose(&request);
             let relaxed = refusal.take().filter(|_| request.ports.is_empty());
             refusal = outcome.as_ref().err().cloned();

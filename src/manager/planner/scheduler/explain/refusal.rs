@@ -24,22 +24,6 @@ pub enum Refusal {
 impl std::error::Error for Refusal {}
 
 impl Refusal {
-    /// Returns true if a node of the requested platform is up, and a missing image is not the only obstacle.
-    pub fn is_for_lack_of_capacity(&self) -> bool {
-        let Self::NoNodeFits(unfit) = self else {
-            return false;
-        };
-        unfit.iter().any(|unfit| {
-            !matches!(
-                unfit.reason,
-                Reason::Platform { .. }
-                    | Reason::Joining
-                    | Reason::Down { .. }
-                    | Reason::Image { .. }
-            )
-        })
-    }
-
     /// Returns true if a node would fit if other containers left it.
     pub fn is_for_other_containers(&self) -> bool {
         let Self::NoNodeFits(unfit) = self else {

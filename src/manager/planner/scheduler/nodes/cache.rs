@@ -35,6 +35,11 @@ pub struct NodeCache {
 }
 
 impl NodeCache {
+    /// Returns all nodes, also those that are down.
+    pub(crate) fn all(&self) -> &[Candidate] {
+        self.nodes.nodes()
+    }
+
     /// Updates the nodes that have changed. `observed` are the nodes with new observations since the last call.
     pub fn refresh(&mut self, view: &View<'_>, observed: BTreeSet<NodeId>) {
         let mut changed = observed;
