@@ -167,8 +167,7 @@ pub(crate) fn lifecycle(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.flotilla("settings node-ingress=all")?.ok()?;
     lab.each(serves)?;
     cluster.ok("service rm web")?;
-    // The service keeps the first container from starting, so that closes nothing. The second could still start.
-    cluster.ok("create --name refused -p 8080:80 -e constraint:node==host3 nginx")?;
+    // This container could still start.
     let address = second.address();
     cluster.ok(&format!(
         "create --name old -p {address}:8080:80 -e constraint:node==host2 nginx"
@@ -178,6 +177,8 @@ pub(crate) fn lifecycle(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         "web",
         "-p 8080:80 --constraint node.hostname==host1 nginx",
     )?;
+    // The service keeps this one from starting, so it closes nothing.
+    cluster.ok("create --name refused -p 8080:80 -e constraint:node==host3 nginx")?;
     wait::until_true("a warning about the container's port", TIMEOUT, || {
         let warnings = cluster.ok("info -f {{.Warnings}}")?;
         Ok(warnings.contains("port 8080/tcp of service web is not open on host2:"))
