@@ -30,8 +30,10 @@ pub struct Options {
     pub replica: Option<Duration>,
     /// Set if the copy is promoted automatically: the longest period whose writes may be lost.
     pub max_loss: Option<Duration>,
-    /// A node that is cut off stops the volume's writers.
+    /// A node that is cut off stops the volume's writers. Only an automatic failover needs that.
     pub has_fencing: bool,
+    /// A manager of version 0.4 relies on fencing with these options.
+    pub had_fencing: bool,
     /// The budget of a pause. `None` if the writers are stopped instead.
     pub pause: Option<Duration>,
 }
@@ -54,7 +56,8 @@ impl Default for Options {
             hook: None,
             replica: None,
             max_loss: None,
-            has_fencing: true,
+            has_fencing: false,
+            had_fencing: true,
             pause: Some(DEFAULT_BUDGET),
         }
     }
@@ -75,6 +78,11 @@ impl Options {
             options.set(name, text).map_err(invalid)?;
         }
         Ok(options)
+    }
+
+    /// Returns true if a change to `other` may begin or end the volume's lease.
+    pub const fn differs_in_fencing(&self, other: &Self) -> bool {
+        self.has_fencing != other.has_fencing || self.had_fencing != other.had_fencing
     }
 
     /// Describes the options that cannot work together.
@@ -126,8 +134,9 @@ impl Options {
                 self.replica = Some(interval(text).ok_or("an interval of 1s or more, or off")?)
             }
             labels::FAILOVER => {
-                let expected = "wait, `wait,fence=false`, auto, or `auto,max-loss=TIME`";
-                (self.max_loss, self.has_fencing) = failover(text).ok_or(expected)?;
+                let expected = "wait, auto, or `auto,max-loss=TIME`";
+                (self.max_loss, self.had_fencing) = failover(text).ok_or(expected)?;
+                self.has_fencing = self.max_loss.is_some();
             }
             _ => self.pause = consistency(text).ok_or("pause, `pause,budget=TIME`, or stop")?,
         }
@@ -163,6 +172,7 @@ fn mode<'a>(text: &'a str, mode: &str, option: &str) -> Option<Option<&'a str>> 
 }
 
 fn failover(text: &str) -> Option<(Option<Duration>, bool)> {
+    // Stored labels may have the option `fence`.
     if let Some(fence) = mode(text, "wait", "fence") {
         return Some((None, fence.map_or(Some(true), values::boolean)?));
     }
@@ -203,7 +213,16 @@ mod tests {
             options(labels::FAILOVER, "auto, max_loss = 1m").max_loss,
             seconds(60)
         );
-        assert!(!options(labels::FAILOVER, "wait,fence=no").has_fencing);
+        for (text, expected) in [
+            ("", (false, true)),
+            ("wait", (false, true)),
+            ("wait,fence=true", (false, true)),
+            ("wait,fence=no", (false, false)),
+            ("auto", (true, true)),
+        ] {
+            let parsed = options(labels::FAILOVER, text);
+            assert_eq!((parsed.has_fencing, parsed.had_fencing), expected, "{text}");
+        }
         assert_eq!(
             options(labels::CONSISTENCY, "pause,budget=3s").pause,
             seconds(3)

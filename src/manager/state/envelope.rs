@@ -44,6 +44,8 @@ pub(crate) const DEPLOYS: u32 = 12;
 pub(crate) const REVISIONS: u32 = 13;
 /// The feature level at which an upgraded cluster switches to encryption.
 pub(crate) const ENCRYPTION: u32 = 14;
+/// The feature level at which only volumes that fail over automatically have a lease.
+pub(crate) const FENCING_FOR_AUTO: u32 = 14;
 /// The feature level that adds suspended credentials, exposed keys, and the key of the state in the repository.
 pub(crate) const CREDENTIALS: u32 = 14;
 /// The feature level that adds the owners of the ports that managers forward to containers.

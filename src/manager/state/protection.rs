@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::deferred::DeferredJob;
+use crate::envelope::FENCING_FOR_AUTO;
 use crate::{Change, Cluster, Refusal, VOLUME_RECOVERY, volume_holds};
 
 /// A change to a volume's [`Protection`].
@@ -124,6 +125,13 @@ pub fn primaries_for(cluster: &Cluster, node: NodeId) -> BTreeMap<NodeId, String
 /// Returns the standby of a volume.
 pub fn standby_of(cluster: &Cluster, volume: &str) -> Option<Standby> {
     cluster.volume(volume)?.protection.standby
+}
+
+/// Returns true if a volume's node must obey a lease. While a manager of version 0.4 may become the leader, that includes the
+/// volumes that it would promote on the strength of their leases.
+pub fn needs_lease(cluster: &Cluster, volume: &Volume) -> bool {
+    let options = volume.options();
+    options.has_fencing || (options.had_fencing && cluster.feature_level() < FENCING_FOR_AUTO)
 }
 
 /// Returns true until a volume's promoted copy is in place.

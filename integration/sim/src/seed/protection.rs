@@ -75,7 +75,7 @@ impl Protection {
             ],
         );
         let failover = match kind {
-            Kind::Unfenced => "wait,fence=false".to_owned(),
+            Kind::Unfenced => "wait".to_owned(),
             _ => format!("auto,max-loss={}s", MAX_LOSS.as_secs()),
         };
         let labels = json!({

@@ -178,7 +178,7 @@ overlays_carry() {
 
 # The writer never rests, so each round has to freeze it.
 step_standby() {
-    docker volume create --label com.flotilla.replica=10s --label com.flotilla.failover=wait,fence=false two/data
+    docker volume create --label com.flotilla.replica=10s two/data
     docker run -d --name database --restart always --stop-signal KILL -v data:/data busybox \
         sh -c '[ -e /data/born ] || hostname >/data/born; while true; do date >>/data/log; sleep 1; done'
     eventually prints . docker exec database cat /data/born

@@ -109,6 +109,7 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     wait_for(&manager, "data", "the advice", |it| {
         it.problems.concat().contains("volume promote")
     })?;
+    cluster.flotilla("node confirm-lost host1")?.ok()?;
     for volume in ["data", "plain"] {
         cluster
             .flotilla(&format!("volume promote {volume}"))?

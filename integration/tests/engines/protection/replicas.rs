@@ -118,6 +118,16 @@ pub(crate) fn promotion(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         "flotilla_volume_copy_age_seconds{volume=\"data\"",
     )?;
 
+    // The writer depends on no other host.
+    cluster.manager.kill()?;
+    new.cut()?;
+    keeps_writing(old)?;
+    new.heal()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    let standby = wait_for_copy(&manager, "data")?.standby;
+    let new = lab.host_named(&standby.context("no standby")?)?;
+
     old.power_off()?;
     wait_for(&manager, "data", "the advice", |it| {
         it.copy_age_seconds > Some(OUTAGE_SECONDS)
@@ -127,6 +137,9 @@ pub(crate) fn promotion(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         &cluster.flotilla("volume promote data --dry-run")?.ok()?,
         "writes are lost",
     )?;
+    let confirmation = format!("node confirm-lost {}", old.name());
+    is_refused(cluster, "volume promote data", &confirmation)?;
+    cluster.flotilla(&confirmation)?.ok()?;
     ensure!(status(&manager, "data")?.node.as_deref() == Some(old.name()));
     contains(&cluster.flotilla("volume promote data")?.ok()?, "promoted")?;
     let place = "inspect -f {{.Node.Name}}:{{.State.Status}} writer";

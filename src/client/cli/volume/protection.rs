@@ -38,7 +38,7 @@ pub(super) struct Protect {
     #[arg(long, group = "what", value_name = "TIME")]
     replica: Option<String>,
 
-    /// What happens when the node is lost: wait, wait,fence=false, auto, or auto,max-loss=TIME [default: wait]
+    /// What happens when the node is lost: wait, auto, or auto,max-loss=TIME [default: wait]
     #[arg(long, group = "what", value_name = "POLICY")]
     failover: Option<String>,
 

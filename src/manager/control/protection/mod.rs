@@ -151,8 +151,10 @@ impl Protector {
             let invalid =
                 |why: Unprotectable| Error::Rejected(ApiError::bad_parameter(why.to_string()));
             let step = ProtectionStep::SetOverrides {
-                changes_fencing: after.checked_options().map_err(invalid)?.has_fencing
-                    != before.options().has_fencing,
+                changes_fencing: after
+                    .checked_options()
+                    .map_err(invalid)?
+                    .differs_in_fencing(&before.options()),
                 overrides: after.protection.overrides,
             };
             let name = name.to_owned();

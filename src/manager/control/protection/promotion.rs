@@ -61,7 +61,7 @@ impl Protector {
         primary_of(&self.core.cluster(), &volume)?;
         self.with_statuses(&term, |view, statuses| {
             failover::check_needed(view, statuses, &volume)?;
-            failover::usable_copy(view, statuses, &volume)
+            failover::complete_copy(view, statuses, &volume)
         })
         .map_err(Error::conflict)?;
         let mut candidate = self.candidate(&term, name).await?;
@@ -210,7 +210,7 @@ impl Protector {
 
     fn describe(&self, term: &Term, candidate: &Candidate) -> Result<Promotion, Error> {
         let copies = self.check_all(term, candidate, |view, statuses, volume| {
-            let copy = failover::usable_copy(view, statuses, volume)?;
+            let copy = failover::complete_copy(view, statuses, volume)?;
             if !candidate.may_be_damaged {
                 failover::check_intact(statuses, volume)?;
             }
@@ -253,6 +253,7 @@ impl Protector {
             .iter()
             .map(|it| term.protection.promoting.mark(it.clone()))
             .collect();
+        self.check_all(term, candidate, failover::usable_copy)?;
         self.describe(term, candidate)?;
         let seal = u64::from_le_bytes(clock::random_bytes());
         let cluster = self.core.cluster();
@@ -280,6 +281,7 @@ impl Protector {
             term.ensure_current()?;
             tokio::time::sleep(REPORT_POLL_INTERVAL).await;
         }
+        self.check_all(term, candidate, failover::usable_copy)?;
         let promotion = self.describe(term, candidate)?;
         if because == MoveReason::Lost {
             self.check_all(term, candidate, failover::check_still_automatic)?;

@@ -188,7 +188,7 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
         let primary = Primary {
             standby: standby.node.to_string(),
             pairing: standby.pairing,
-            epoch: options.has_fencing.then_some(standby.epoch),
+            epoch: protection::needs_lease(view.cluster, volume).then_some(standby.epoch),
             identity: own.identity.clone().or(own.arrived_in()),
             has_just_arrived: is_unreported,
             group: group.clone(),

@@ -36,8 +36,8 @@ pub enum PromotionObstacle {
     },
     /// Nothing stops the writers on the volume's node.
     #[error(
-        "node {primary} may still write to volume {name}, because it is not fenced: if {primary} is off, run `flotilla node \
-         confirm-lost {primary}`"
+        "node {primary} may still write to volume {name}: to continue on the copy without the latest writes, make sure that \
+         {primary} is off, run `flotilla node confirm-lost {primary}`, and then `flotilla volume promote {name}`"
     )]
     NotFenced {
         /// The volume.
@@ -179,10 +179,29 @@ pub fn usable_copy(
     volume: &Volume,
 ) -> Result<CopyStatus, PromotionObstacle> {
     let name = &volume.spec.name;
-    let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
+    let copy = complete_copy(view, statuses, volume)?;
+    let Some(node) = volume.primary() else {
         return Err(PromotionObstacle::NoStandby(name.clone()));
     };
-    let from = view.node_name(node);
+    if can_be_fenced(volume, &copy) || is_off(view, volume) || view.is_up(node) {
+        return Ok(copy);
+    }
+    Err(PromotionObstacle::NotFenced {
+        name: name.clone(),
+        primary: view.node_name(node),
+    })
+}
+
+/// Like [`usable_copy`], whether or not the volume's node may still write.
+pub fn complete_copy(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Result<CopyStatus, PromotionObstacle> {
+    let name = &volume.spec.name;
+    let Some(standby) = volume.primary().and(volume.protection.standby) else {
+        return Err(PromotionObstacle::NoStandby(name.clone()));
+    };
     let to = view.node_name(standby.node);
     let Some(copy) = copy_of(statuses, volume) else {
         return Err(PromotionObstacle::StandbySilent {
@@ -196,13 +215,7 @@ pub fn usable_copy(
             standby: to,
         });
     }
-    if can_be_fenced(volume, &copy) || is_off(view, volume) || view.is_up(node) {
-        return Ok(copy);
-    }
-    Err(PromotionObstacle::NotFenced {
-        name: name.clone(),
-        primary: from,
-    })
+    Ok(copy)
 }
 
 /// Fails if the standby has found damage in a volume's copy.
@@ -244,13 +257,10 @@ pub fn check_needed(
 
 /// Returns true once a copy with this seal may be promoted.
 pub fn is_ready(view: &View<'_>, statuses: &Statuses, volume: &Volume, seal: u64) -> bool {
-    let Some((copy, standby)) = usable_copy(view, statuses, volume)
-        .ok()
-        .zip(volume.protection.standby)
-    else {
+    let Ok(copy) = usable_copy(view, statuses, volume) else {
         return false;
     };
-    let is_unfenced = copy.epoch != Some(standby.epoch);
+    let is_unfenced = !can_be_fenced(volume, &copy);
     copy.seal == Some(seal) && (copy.is_fenced || is_unfenced || is_off(view, volume))
 }
 

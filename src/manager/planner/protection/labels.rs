@@ -24,7 +24,7 @@ pub fn step<'a>(
     let after = with(before, &labels).checked_options().ok()?;
     Some(ProtectionStep::AddLabels {
         labels,
-        changes_fencing: after.has_fencing != before.options().has_fencing,
+        changes_fencing: after.differs_in_fencing(&before.options()),
     })
 }
 

@@ -100,7 +100,7 @@ pub fn needs_exclusive(view: &View<'_>, wanted: &Create<'_>) -> bool {
         .any(|placement| placement.if_lost.exclusive.is_some())
 }
 
-/// Returns true if the container mounts a volume whose standby copy may be promoted while its node is off.
+/// Returns true if the container mounts a volume whose standby copy may be promoted without an operator.
 pub fn mounts_fenced_volume(view: &View<'_>, wanted: &Create<'_>) -> bool {
     wanted.volumes.iter().any(|mount| {
         let given = |name: &str| mount.labels.iter().find(|it| it.0 == name).map(|it| &*it.1);

@@ -3,7 +3,7 @@
 use flotilla_model::{Protection, Standby};
 
 use super::*;
-use crate::protection::{ProtectionStep, standby_of};
+use crate::protection::{ProtectionStep, needs_lease, standby_of};
 use crate::superseded::superseded_volumes_on;
 
 pub(super) fn step(volume: &str, step: ProtectionStep) -> Command {
@@ -59,6 +59,30 @@ pub(super) fn replicated() -> World {
     let node = Some(node(2));
     world.ok(step("data", ProtectionStep::SetStandby { previous, node }));
     world
+}
+
+#[test]
+fn a_waiting_volume_keeps_its_lease_until_all_managers_are_upgraded() {
+    for (failover, expected) in [
+        ("auto", [true, true]),
+        ("wait", [true, false]),
+        ("wait,fence=false", [false, false]),
+    ] {
+        let mut world = World::new();
+        world.ok(Command::Reserve(mounts(1, 1)));
+        let needed = [BASE_LEVEL, FEATURE_LEVEL].map(|level| {
+            world.ok(Command::RaiseFeatureLevel { level });
+            let volume = world.cluster.volume("data").expect("a volume");
+            let mut volume = flotilla_model::Volume::clone(volume);
+            let label = "com.flotilla.failover".to_owned();
+            volume
+                .protection
+                .overrides
+                .insert(label, failover.to_owned());
+            needs_lease(&world.cluster, &volume)
+        });
+        assert_eq!(needed, expected, "{failover}");
+    }
 }
 
 #[test]

@@ -95,7 +95,8 @@ type Change = fn(&mut CopyStatus);
 fn only_a_young_and_fenced_copy_is_promoted_automatically() {
     let rows: [(&str, Change, Option<&str>); 10] = [
         ("auto", |_| {}, None),
-        ("wait", |_| {}, Some("waits for its node")),
+        // The standby may remember a lease that the node has given up.
+        ("wait", |_| {}, Some("confirm-lost")),
         ("auto,max-loss=5s", |_| {}, Some("older than max-loss")),
         // The time since the node fell silent loses no writes.
         (
@@ -393,6 +394,20 @@ fn a_promotion_waits_for_a_report_about_its_own_seal() {
         let statuses = report(&world, change);
         let is_ready = world.view(|view| failover::is_ready(view, &statuses, volume(&world), SEAL));
         assert_eq!(is_ready, expected, "row {number}");
+    }
+}
+
+#[test]
+fn a_manual_promotion_needs_proof_that_the_node_is_off() {
+    let mut world = world("wait");
+    world.loses(1);
+    let statuses = report(&world, |_| {});
+    for is_off in [false, true] {
+        let node = node(1);
+        world.apply(Command::ConfirmLost { node, is_off });
+        let is_ready = world.view(|view| failover::is_ready(view, &statuses, volume(&world), SEAL));
+        assert_eq!(is_ready, is_off);
+        assert!(!world.view(|view| failover::is_due(view, &statuses, volume(&world))));
     }
 }
 
