@@ -45,6 +45,12 @@ pub fn from_inspect(inspect: &[u8]) -> Option<RestartPolicy> {
     label.str()?.parse().ok()
 }
 
+/// Returns the policy that the engine applies, from an inspect response.
+pub fn of_engine(inspect: &[u8]) -> Option<RestartPolicy> {
+    let root = View::parse(inspect).ok()?;
+    RestartPolicy::read(root.at(&["HostConfig", "RestartPolicy"])?)
+}
+
 /// Removes the restart policy from an update request and returns both. If the policy is absent or invalid, returns the
 /// body unchanged and `None`.
 pub fn take(update: &[u8]) -> Result<(Vec<u8>, Option<RestartPolicy>), Malformed> {

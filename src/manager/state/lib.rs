@@ -30,6 +30,7 @@ mod image_ids;
 mod images;
 mod index;
 mod key_rotations;
+pub mod leftovers;
 mod machine;
 mod managers;
 pub mod monitoring;

@@ -237,10 +237,23 @@ pub(crate) fn removed_primary(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let manager = cluster.manager.unix();
     cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
     in_volume(cluster, "data", "touch file")?;
+    // The cluster restarts this one. Its protection ends first, as in `flotilla uninstall`.
+    cluster.ok("volume create --label com.flotilla.replica=1s --label com.flotilla.failover=auto host1/own")?;
+    cluster.ok(
+        "run -d --name stays --restart always --stop-signal KILL -v own:/v busybox sleep 1000",
+    )?;
+    cluster
+        .flotilla("volume protect own --replica off --failover wait")?
+        .ok()?;
     let standby = wait_for_copy(&manager, "data")?
         .standby
         .context("no standby")?;
     cluster.flotilla("node rm --force host1")?.ok()?;
+    let state = |name: &str| {
+        let format = "{{.State.Status}} {{.HostConfig.RestartPolicy.Name}}";
+        lab.host(0).docker(&["inspect", "-f", format, name])
+    };
+    contains(&state("stays")?, "running always")?;
     wait_for(&manager, "data", "the advice", |it| {
         it.problems
             .concat()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::create::Body;
-use api_compat::containers::restart_policy;
+use api_compat::containers::restart_policy::{self, RestartPolicy};
 use api_compat::extensions::dns_names;
 use api_compat::extensions::policies::Policies;
 use api_compat::json::view::Malformed;
@@ -122,6 +122,12 @@ impl Containers {
         // The engine's own policy is `no` if the cluster restarts the container.
         let exclusive = placement.if_lost.exclusive;
         let exclusive = exclusive.or_else(|| restart_policy::from_inspect(&response));
+        // It has got its policy back if its node was out of the cluster.
+        let applied = restart_policy::of_engine(&response);
+        if exclusive.is_some() && applied.is_some_and(|it| it != RestartPolicy::No) {
+            host.within(TIMEOUT, host.disable_restarts(&container))
+                .await?;
+        }
         let inspect = match exclusive {
             Some(policy) => restart_policy::set_in_inspect(&response, policy).map_err(malformed)?,
             None => response.to_vec(),

@@ -17,10 +17,11 @@ use flotilla_planner::requests::nodes::removal::{
     Cleanup, Records, has_no_live_work, has_only_ended_tasks,
 };
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, Command, Refusal, protection, volume_holds};
+use flotilla_state::{Cluster, Command, Refusal, leftovers, protection, volume_holds};
 use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
 
+use super::leftovers::settle;
 use crate::engine_calls::REMOVAL_TIMEOUT;
 use crate::leader::log::Proposal;
 use crate::networks::overlay::prune_images;
@@ -67,6 +68,7 @@ impl Manager {
                 let agents = switches.filter_map(|it| Some((it.id, it.agent?.kind)));
                 (Records::of(view, node, force), agents.collect())
             });
+            let leftovers = leftovers::on(&core.cluster(), node);
             self.commit_removal(node, force).await?;
             let mut report = NodeRemoval::default();
             match host {
@@ -82,6 +84,11 @@ impl Manager {
                     match Box::pin(self.clean(&host, records)).await {
                         Ok(remaining) => report = remaining,
                         Err(error) => report.problem = Some(error.to_string()),
+                    }
+                    let settled =
+                        join_all(leftovers.iter().map(|it| settle(&host.client, it))).await;
+                    if let Some(error) = settled.into_iter().find_map(Result::err) {
+                        report.problem = Some(error.to_string());
                     }
                     if let Some(problem) = &report.problem {
                         tracing::warn!(node = %host.info.name, problem, "failed to clean up a removed node");

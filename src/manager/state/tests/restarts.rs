@@ -74,6 +74,22 @@ fn exclusive_container_is_rescheduled_only_after_confirmation() {
 }
 
 #[test]
+fn a_removed_nodes_container_gets_its_latest_policy_back() {
+    let mut world = exclusive(1, "web");
+    let policy = RestartPolicy::OnFailure { most: 3 };
+    world
+        .apply(Command::Restart {
+            request: request(1),
+            run: 1,
+            step: RestartStep::Policy(policy),
+        })
+        .expect("accepted");
+    let left = crate::leftovers::on(&world.cluster, node(1));
+    let left = Vec::from_iter(left.iter().map(|it| (it.container, it.restart)));
+    assert_eq!(left, [(container(1), Some(policy))]);
+}
+
+#[test]
 fn node_removal_waits_for_exclusive_containers() {
     let mut world = exclusive(1, "web");
     world.ok(moved(MoveReason::Planned));
