@@ -497,4 +497,7 @@ pub struct Snapshot {
     /// It is new, and a trial restore must follow even if none is due.
     #[serde(default)]
     pub needs_trial: bool,
+    /// Damage elsewhere in the repository, which does not affect this snapshot.
+    #[serde(default)]
+    pub repository_problem: Option<String>,
 }

@@ -128,7 +128,7 @@ impl Protector {
             let trial = trial
                 .err()
                 .map(|why| format!("the trial restore has failed: {why}"));
-            let findings = Findings {
+            let mut findings = Findings {
                 has_failed_trial: trial.is_some(),
                 problems: (snapshot.warnings.iter().cloned())
                     .chain(trial)
@@ -138,6 +138,9 @@ impl Protector {
             if volume == name {
                 failure = findings.problems.first().cloned();
             }
+            findings
+                .problems
+                .extend(snapshot.repository_problem.clone());
             for problem in &findings.problems {
                 tracing::warn!(volume, problem, "a backup has a problem");
             }

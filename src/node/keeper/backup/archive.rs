@@ -14,7 +14,7 @@ use flotilla_protocol::keeper::{Retention, Snapshot, Source};
 use rustic_core::jiff::Timestamp;
 use rustic_core::jiff::tz::TimeZone;
 use rustic_core::repofile::{SnapshotFile, SnapshotId};
-use rustic_core::{BackupOptions, IndexedIdsStatus, LocalSource, ParentOptions};
+use rustic_core::{BackupOptions, IndexedIdsStatus, ParentOptions};
 use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
@@ -109,7 +109,7 @@ pub(super) fn save_volumes<'a>(
     staged: impl IntoIterator<Item = &'a Staged>,
 ) -> Result<Vec<Snapshot>> {
     let paths = Vec::from_iter(sources.keys().map(|it| path_of(it)));
-    let lost = integrity::inspect(access, &paths)?;
+    let lost = integrity::with_intact_index(access, || integrity::inspect(access, &paths))?;
     let mut ids = Vec::new();
     let mut saved = Vec::new();
     let result = sources
@@ -159,14 +159,21 @@ pub(super) fn save_volumes<'a>(
         expiring.try_for_each(|(volume, source)| {
             let forget = |it| repository.forget(&path_of(volume), Some(source.created_millis), it);
             source.retention.map_or(Ok(()), forget)
-        })
+        })?;
+        repository.damaged_snapshots()
     };
     let finished = access.step(finish);
     let warning = warning?;
-    finished?;
-    saved
-        .iter_mut()
-        .for_each(|it| it.warnings.extend(warning.clone()));
+    let problem = finished?.first().map(|id| {
+        format!(
+            "the file snapshots/{id} in the repository is damaged, so no snapshot expires: put an intact copy back, or \
+             delete the file, which gives up that one snapshot"
+        )
+    });
+    for snapshot in &mut saved {
+        snapshot.warnings.extend(warning.clone());
+        snapshot.repository_problem.clone_from(&problem);
+    }
     Ok(saved)
 }
 
@@ -341,21 +348,12 @@ fn save(
         .as_path(PathBuf::from(path))
         .parent_opts(ParentOptions::default().force(reads_all))
         .no_scan(true);
-    let saving = options.ignore_save_opts;
-    let filter = &options.ignore_filter_opts;
-    // A source omits its own directory, whose owner and mode are needed too.
-    let parent = tree.parent().unwrap_or(tree);
-    let saved = LocalSource::new(saving, &options.excludes, filter, &[parent]).and_then(|files| {
-        let source = source::Source {
-            files,
-            root: tree.to_owned(),
-            name: Path::new(path).file_name().unwrap_or_default().to_owned(),
-            backend: Arc::clone(backend),
-            readings: readings.clone(),
-        };
-        repository
-            .inner
-            .archive(&options, &source, snapshot, &[tree.to_owned()])
-    });
+    let source = source::Source {
+        root: tree.to_owned(),
+        name: Path::new(path).file_name().unwrap_or_default().to_owned(),
+        backend: Arc::clone(backend),
+        readings: readings.clone(),
+    };
+    let saved = (repository.inner).archive(&options, &source, snapshot, &[tree.to_owned()]);
     Ok((saved.map_err(|it| backend.explain(it))?, readings))
 }

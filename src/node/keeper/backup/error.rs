@@ -67,6 +67,10 @@ pub(super) enum Error {
         omitted: String,
         whole: String,
     },
+    #[error(
+        "snapshot {id:.8} is damaged, and may be this volume's latest, so name a snapshot: the latest intact one is {intact}"
+    )]
+    LatestUnknown { id: String, intact: String },
     #[error("the cluster's state did not arrive")]
     NoState,
 }

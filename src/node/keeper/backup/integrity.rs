@@ -44,6 +44,16 @@ pub(super) fn inspect(access: &Access<'_>, paths: &[String]) -> Result<Option<Ve
     access.step(incomplete_snapshots).map(Some)
 }
 
+/// Runs a job. If it meets a damaged index file, that is replaced from the packs, and the job runs again.
+pub(super) fn with_intact_index<T>(access: &Access<'_>, job: impl Fn() -> Result<T>) -> Result<T> {
+    let result = job();
+    if matches!(result, Err(Error::Damaged(_))) && access.step(|it| quarantine_index(&it))? {
+        access.step(|it| repair_index(&it))?;
+        return job();
+    }
+    result
+}
+
 /// Returns the snapshots that still lack data, and removes the marker if there are none.
 pub(super) fn review(access: &Access<'_>) -> Result<Vec<SnapshotFile>> {
     let incomplete = access.step(incomplete_snapshots)?;
@@ -134,25 +144,41 @@ fn repair_index<S: rustic_core::Open>(repository: &Repository<S>) -> Result<()> 
     Ok(repository.backend.failure().map_or(Ok(()), Err)?)
 }
 
-fn quarantine_if_damaged<S>(repository: &Repository<S>, pack: &Id) -> Result<()> {
-    let storage = &repository.backend.storage;
-    let path = path_of(FileType::Pack, pack);
-    let Some(bytes) = unless_missing(storage.read(&path, None))? else {
-        return Ok(());
-    };
-    if pack.blob_matches_reader(bytes.len() as u64, &mut &bytes[..]) {
-        return Ok(());
+/// Moves the damaged index files aside. Returns true if there were any.
+fn quarantine_index(repository: &Repository) -> Result<bool> {
+    let listed = repository.backend.list_with_size(FileType::Index);
+    let mut has_moved = false;
+    for (id, _) in listed.map_err(|it| repository.backend.explain(it))? {
+        has_moved |= quarantine(repository, FileType::Index, &id)?;
     }
-    let aside = format!("{QUARANTINE}/{}", pack.to_hex().as_str());
+    Ok(has_moved)
+}
+
+fn quarantine_if_damaged<S>(repository: &Repository<S>, pack: &Id) -> Result<()> {
+    quarantine(repository, FileType::Pack, pack).map(drop)
+}
+
+/// Moves a file aside, and returns true, if it does not match its name.
+fn quarantine<S>(repository: &Repository<S>, kind: FileType, id: &Id) -> Result<bool> {
+    let storage = &repository.backend.storage;
+    let path = path_of(kind, id);
+    let Some(bytes) = unless_missing(storage.read(&path, None))? else {
+        return Ok(false);
+    };
+    if id.blob_matches_reader(bytes.len() as u64, &mut &bytes[..]) {
+        return Ok(false);
+    }
+    let aside = format!("{QUARANTINE}/{}", id.to_hex().as_str());
     storage.write(MARKER, &[EXPLANATION])?;
     storage.write(&aside, &[&bytes])?;
-    // The damage may have happened on the way, and the rest of the pack may be the only copy of some data.
+    // The damage may have happened on the way, and the rest of a pack may be the only copy of some data.
     if storage.read(&aside, None)? != storage.read(&path, None)? {
         return Err(Error::Damaged(format!(
             "{path} has another content each time that it is read"
         )));
     }
-    Ok(storage.remove(&path)?)
+    storage.remove(&path)?;
+    Ok(true)
 }
 
 fn incomplete_snapshots(repository: Repository) -> Result<Vec<SnapshotFile>> {

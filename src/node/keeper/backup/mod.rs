@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `worker`, `error` | the child process, and its failures |
 //! | `repository` | opening it, and listing and deleting snapshots |
-//! | `archive`, `source`, `restore` | writing and reading snapshots |
+//! | `archive`, `source`, `walk`, `restore` | writing and reading snapshots |
 //! | `checksum` | what a snapshot must contain |
 //! | `resumption` | interrupted restores |
 //! | `inbox` | the cluster's state |
@@ -32,6 +32,7 @@ mod source;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
+mod walk;
 mod worker;
 
 use std::collections::BTreeMap;

@@ -17,8 +17,8 @@ const FOR_EVER_DAYS: i64 = 36_500;
 
 /// Prunes a repository. Without `may_rewrite`, only packs that are wholly unused go, which needs no free space.
 pub(super) fn run(access: &Access<'_>, may_rewrite: bool) -> Result<()> {
-    // Backups report the loss. The data of incomplete snapshots may still be wanted.
-    if integrity::is_marked(access)? {
+    // Backups report the loss. The data of incomplete and damaged snapshots may still be wanted.
+    if integrity::is_marked(access)? || !access.step(|it| it.damaged_snapshots())?.is_empty() {
         return Ok(());
     }
     empty_tree::before_prune(access)?;

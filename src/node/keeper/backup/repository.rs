@@ -1,13 +1,13 @@
 //! Opens a repository, and lists and deletes its snapshots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
 use flotilla_protocol::agent::Secret;
 use flotilla_protocol::keeper::{Outcome, Retention, Snapshot};
 use rustic_core::jiff::Zoned;
-use rustic_core::repofile::SnapshotFile;
+use rustic_core::repofile::{SnapshotFile, SnapshotId};
 use rustic_core::{
     ConfigOptions, Credentials, KeepOptions, KeyOptions, OpenStatus, RepositoryBackends,
     RepositoryOptions, RusticError,
@@ -163,17 +163,40 @@ impl<S: rustic_core::Open> Repository<S> {
         self.matching_snapshots(|it| it.paths.contains(path))
     }
 
-    /// Returns snapshots, oldest first.
+    /// Returns snapshots, oldest first. Damaged ones are left out.
     pub(super) fn matching_snapshots(
         &self,
         is_wanted: impl FnMut(&SnapshotFile) -> bool,
     ) -> Result<Vec<SnapshotFile>> {
-        let found = self.inner.get_matching_snapshots(is_wanted);
-        let mut found = found.map_err(|it| self.backend.explain(it))?;
-        // `rustic_core` skips the snapshots that it cannot read.
+        Ok(self.read_snapshots(is_wanted)?.0)
+    }
+
+    /// Returns the IDs of the snapshots whose files are damaged. Each may be of any volume, and may need any data.
+    pub(super) fn damaged_snapshots(&self) -> Result<Vec<String>> {
+        Ok(self.read_snapshots(|_| false)?.1)
+    }
+
+    fn read_snapshots(
+        &self,
+        mut is_wanted: impl FnMut(&SnapshotFile) -> bool,
+    ) -> Result<(Vec<SnapshotFile>, Vec<String>)> {
+        let failed = |it| self.backend.explain(it);
+        let mut unread: BTreeSet<_> = self.inner.list::<SnapshotId>().map_err(failed)?.collect();
+        let listed = Vec::from_iter(unread.iter().copied());
+        let files = self.inner.stream_files_list::<SnapshotFile>(listed);
+        let mut found = Vec::new();
+        for (id, mut snapshot) in files.map_err(failed)?.flatten() {
+            unread.remove(&id);
+            snapshot.id = id;
+            if is_wanted(&snapshot) {
+                found.push(snapshot);
+            }
+        }
+        // A file that the storage has not delivered may be intact.
         self.backend.failure().map_or(Ok(()), Err)?;
-        found.sort_by_key(|it| it.time.timestamp());
-        Ok(found)
+        found.sort_by_key(|it| (it.time.timestamp(), it.id));
+        let damaged = unread.iter().map(|it| it.to_hex().to_string());
+        Ok((found, damaged.collect()))
     }
 
     /// Returns this cluster's snapshots of the volume that was created at this time, since its directory was last replaced.
@@ -198,6 +221,9 @@ impl<S: rustic_core::Open> Repository<S> {
         created_millis: Option<i64>,
         retention: Retention,
     ) -> Result<()> {
+        if !self.damaged_snapshots()?.is_empty() {
+            return Ok(());
+        }
         let own = self.own_snapshots(path, created_millis)?;
         let last = own.last().map(Description::of);
         let sequence = Description::next_sequence(&own);
@@ -293,6 +319,7 @@ pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
             omitted.map(|it| format!("its snapshot lacks files that could not be read: {it}")),
         ),
         needs_trial: false,
+        repository_problem: None,
     }
 }
 

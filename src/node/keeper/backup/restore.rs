@@ -40,6 +40,9 @@ pub(super) fn restore(
 ) -> Result<Outcome> {
     let mut all = repository.snapshots(&path_of(volume))?;
     all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
+    if wanted.is_none() || all.is_empty() {
+        check_none_damaged(&repository, wanted, &all)?;
+    }
     if wanted.is_none() {
         check_one_origin(volume, &all)?;
         check_order(&all)?;
@@ -81,6 +84,26 @@ pub(super) fn restore(
     }
     let labels = result?.labels;
     Ok(Outcome::Restored(describe(&snapshot, volume), labels))
+}
+
+/// Fails if the wanted snapshot may be a damaged one. `intact` are the other candidates.
+fn check_none_damaged(
+    repository: &Repository,
+    wanted: Option<&str>,
+    intact: &[SnapshotFile],
+) -> Result<()> {
+    let mut ids = repository.damaged_snapshots()?.into_iter();
+    match (
+        ids.find(|it| it.starts_with(wanted.unwrap_or_default())),
+        intact.last(),
+    ) {
+        (None, _) => Ok(()),
+        (Some(id), None) => Err(damaged(&format!("snapshots/{id} cannot be read"))),
+        (Some(id), Some(latest)) => Err(Error::LatestUnknown {
+            id,
+            intact: id_and_time(latest),
+        }),
+    }
 }
 
 /// Fails if several volumes have had this name. The latest snapshot may then be of the empty one that replaced the data.

@@ -11,11 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustic_core::{LocalSource, ReadSource, ReadSourceEntry, RusticResult};
+use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 
 use super::checksum::Checksum;
 use super::error::Cause;
 use super::storage::Backend;
+use super::walk::{Found, Walk};
 use crate::tree::manifest::Reader;
 use crate::tree::{BLOCK_BYTES, Block, Kind, TreePath};
 
@@ -23,9 +24,8 @@ use crate::tree::{BLOCK_BYTES, Block, Kind, TreePath};
 #[derive(Clone, Default)]
 pub(super) struct Readings(Arc<Mutex<BTreeMap<u64, Checksum>>>);
 
-/// The entries of `files` from `root` down. The snapshot calls the root `name`.
+/// The entries from `root` down. The snapshot calls the root `name`.
 pub(super) struct Source {
-    pub(super) files: LocalSource,
     pub(super) root: PathBuf,
     pub(super) name: OsString,
     pub(super) backend: Arc<Backend>,
@@ -79,19 +79,22 @@ impl ReadSource for Source {
         let name = self.name.clone();
         let backend = Arc::clone(&self.backend);
         let readings = self.readings.clone();
-        let convert = move |entry: RusticResult<ReadSourceEntry<_>>| {
+        let convert = move |entry: io::Result<Found>| {
             let failed = |why: String| {
                 backend.fail_as(Cause::Stage, format!("cannot read the stage: {why}"))
             };
-            let ReadSourceEntry { path, mut node, .. } =
-                entry.map_err(|it| failed(it.display_log()))?;
+            let Found {
+                path,
+                short_path,
+                mut node,
+            } = entry.map_err(|it| failed(it.to_string()))?;
             let Ok(relative) = path.strip_prefix(&root) else {
                 return Ok(None);
             };
             if path == root {
                 node.name = name.to_string_lossy().into_owned();
             }
-            let file = node.is_file().then(|| File::open(&path)).transpose();
+            let file = node.is_file().then(|| File::open(&short_path)).transpose();
             let open = file
                 .map_err(|it| failed(it.to_string()))?
                 .map(|file| SourceFile {
@@ -104,9 +107,10 @@ impl ReadSource for Source {
                 });
             Ok(Some(ReadSourceEntry { path, node, open }))
         };
+        // A walk omits its own directory, whose owner and mode are needed too.
+        let parent = self.root.parent().unwrap_or(&self.root);
         Box::new(
-            self.files
-                .entries()
+            Walk::below(parent)
                 .map(convert)
                 .filter_map(Result::transpose),
         )

@@ -768,3 +768,88 @@ fn other_nodes_reach_only_the_files_of_a_repository() {
         );
     }
 }
+
+/// Changes four bytes in a file of the repository. Returns its former content.
+fn garble(file: &Path) -> Vec<u8> {
+    let intact = fs::read(file).unwrap();
+    let mut bytes = intact.clone();
+    bytes[20..24].iter_mut().for_each(|it| *it = !*it);
+    fs::write(file, bytes).unwrap();
+    intact
+}
+
+#[test]
+fn a_damaged_snapshot_file_costs_only_that_snapshot() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
+    setup.volumes.0 = &["cache"];
+    let bad = setup.back_up(usize::MAX).unwrap().remove(0).id;
+    let file = setup.path.join("snapshots").join(&bad);
+    let intact = garble(&file);
+    setup.volumes.0 = &["data"];
+    for _ in 0..3 {
+        let saved = setup.back_up(usize::MAX).unwrap().remove(0);
+        assert!(saved.warnings.is_empty(), "{saved:?}");
+        assert!(saved.repository_problem.unwrap().contains(&bad));
+    }
+    verify(&setup.access(usize::MAX), "data").unwrap();
+    // Nothing expires, and a prune writes nothing.
+    prune::run(&setup.access(0), true).unwrap();
+    let all = setup.list();
+    assert_eq!(all.len(), 3);
+    let target = tempfile::tempdir().unwrap();
+    let restore =
+        |volume, id| restore(setup.open(0), volume, id, (target.path(), IdMap::default()));
+    let refused = restore("data", None).unwrap_err().to_string();
+    assert!(refused.contains(&all[2].id[..8]), "{refused}");
+    restore("data", Some(&all[2].id)).unwrap();
+    assert!(matches!(
+        restore("cache", Some(&bad)),
+        Err(Error::Damaged(_))
+    ));
+
+    fs::write(file, intact).unwrap();
+    let saved = setup.back_up(usize::MAX).unwrap().remove(0);
+    assert_eq!((saved.repository_problem, setup.list().len()), (None, 2));
+}
+
+#[test]
+fn a_damaged_index_file_is_replaced() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    for file in fs::read_dir(setup.path.join("index")).unwrap() {
+        garble(&file.unwrap().path());
+    }
+    setup.back_up(usize::MAX).unwrap();
+    assert_eq!(setup.restored(), describe(&setup.fixture.volume));
+}
+
+#[test]
+fn paths_beyond_the_limit_of_the_kernel_are_backed_up() {
+    let mut setup = Setup::new();
+    let volume = setup.fixture.volume.clone();
+    // No call accepts the whole path, so two halves are joined, and split again for the comparison.
+    let half = format!("{}/", "d".repeat(200)).repeat(15);
+    let joint = format!("first/{half}second");
+    for name in ["first", "second"] {
+        fs::create_dir_all(volume.join(name).join(&half)).unwrap();
+        fs::write(volume.join(name).join(&half).join("text"), name).unwrap();
+    }
+    fs::write(volume.join("last"), "content").unwrap();
+    let expected = content(&volume);
+    fs::rename(volume.join("second"), volume.join(&joint)).unwrap();
+    let saved = setup.back_up(usize::MAX).unwrap().remove(0);
+    assert!(saved.warnings.is_empty(), "{saved:?}");
+    let target = tempfile::tempdir().unwrap();
+    restore(
+        setup.open(0),
+        "data",
+        None,
+        (target.path(), IdMap::default()),
+    )
+    .unwrap();
+    let tree = target.path().join("tree");
+    fs::rename(tree.join(joint), tree.join("second")).unwrap();
+    assert_eq!(content(&tree), expected);
+}

@@ -145,8 +145,12 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
             access(repository).step(|it| it.list(volume).map(Outcome::Snapshots))
         }
         (Job::ListVolumes(repository), _) => access(repository).step(|it| it.volumes()),
-        (Job::Restore(repository, volume, snapshot), Some((target, ids))) => access(repository)
-            .step(|it| restore::restore(it, volume, snapshot.as_deref(), (target, *ids))),
+        (Job::Restore(repository, volume, snapshot), Some((target, ids))) => {
+            let access = &access(repository);
+            integrity::with_intact_index(access, || {
+                access.step(|it| restore::restore(it, volume, snapshot.as_deref(), (target, *ids)))
+            })
+        }
         (Job::Verify(repository, volume), _) => {
             restore::verify(&access(repository), volume).map(done)
         }

@@ -283,6 +283,7 @@ fn no_snapshot_expires_until_a_needed_trial_has_passed() {
         added_bytes: 0,
         warnings: vec!["lost data".to_owned()],
         needs_trial: true,
+        repository_problem: None,
     };
     let findings = backups::with_warnings(&Findings::default(), &snapshot);
     assert_eq!(
