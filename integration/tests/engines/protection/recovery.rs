@@ -273,6 +273,9 @@ pub(crate) fn removed_primary(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     })?;
     let refused = cluster.flotilla(&format!("node rm {standby}"))?;
     contains(&refused.error_text()?, "the only copy of volume data")?;
+    is_refused(cluster, "volume restore data", "would be deleted")?;
+    let refused = cluster.docker().run(&["volume", "rm", "data"])?;
+    contains(&refused.error_text()?, "would be deleted")?;
     cluster.flotilla("volume promote data")?.ok()?;
     ensure!(in_volume(cluster, "data", "ls")? == "file");
     wait_for_copy(&manager, "data").map(drop)
@@ -306,6 +309,8 @@ pub(crate) fn added_again(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         "volume promote empty",
         "node host1 has a volume empty",
     )?;
+    let refused = cluster.docker().run(&["volume", "create", "host1/empty"])?;
+    contains(&refused.error_text()?, "would be deleted")?;
     cluster.ok("volume rm host1/empty")?;
     cluster.flotilla("volume promote empty")?.ok()?;
     for volume in ["intact", "empty"] {
@@ -351,6 +356,9 @@ pub(crate) fn unknown_volumes(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
             .ok()?;
         ensure!(in_volume(cluster, volume, "ls")? == "file");
     }
+    cluster
+        .flotilla("volume protect unwanted --replica off")?
+        .ok()?;
     cluster.ok("volume rm unwanted")?;
     let copy = format!("test -e {KEEPERS_VOLUME}/copies/unwanted");
     wait::until_true("the deletion of the copy", TIMEOUT, || {

@@ -69,6 +69,7 @@ impl Protector {
             .core
             .view(|view| request.target(view))
             .map_err(Error::conflict)?;
+        self.volumes.check_copy_given_up(&target.name).await?;
         let this = Arc::clone(self);
         let term = self.core.term();
         self.begin_operation(async move {
@@ -293,6 +294,8 @@ impl Protector {
         let Outcome::Restored(snapshot, labels) = restored.outcome().await? else {
             return Err(unexpected());
         };
+        // The volume may have been lost during the download.
+        self.volumes.check_copy_given_up(&target.name).await?;
         // No container gets the volume between its creation and its data.
         let _guard = self.volumes.lock_for_removal(target.node).await;
         let again = Restore {

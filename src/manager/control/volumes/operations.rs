@@ -299,6 +299,9 @@ impl Volumes {
         Box::pin(async move {
             let term = self.core.term();
             let name = removal.name;
+            if !removal.is_partial {
+                self.check_copy_given_up(name).await?;
+            }
             let mut hosts = removal.hosts;
             hosts.sort_by_key(|host| host.info.id);
             let mut locks = Vec::new();

@@ -1,16 +1,24 @@
 //! Checks and updates protected volumes before a container is created with them, and ends their holds.
 
+use std::time::Duration;
+
 use api_compat::containers::create::Create;
 use flotilla_engine::Host;
 use flotilla_model::{Caller, RequestId, VolumeSpec};
 use flotilla_planner::protection::labels;
+use flotilla_planner::protection::whereabouts::{self, Uncertainty};
 use flotilla_planner::view::volumes;
+use flotilla_runtime::clock;
 use flotilla_state::{Command, Refusal, volume_holds};
 use http::StatusCode;
 
 use super::Volumes;
 use super::operations::LIST_TIMEOUT;
 use crate::Error;
+use crate::agents::tracker::REPORT_POLL_INTERVAL;
+
+/// How long a request waits for the report of a keeper, which may be starting or leaving.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Volumes {
     /// Gives a volume that exists the protection labels among `given`.
@@ -66,6 +74,7 @@ impl Volumes {
         if inspected.status != StatusCode::OK {
             return Err(Error::Refused(hold));
         }
+        self.check_copy_given_up(&name).await?;
         let others = self.core.view(|view| {
             let holders = volumes::volume_holders(view, &name).into_iter();
             Vec::from_iter(holders.map(|it| it.info.id).filter(|it| *it != chosen))
@@ -78,6 +87,25 @@ impl Volumes {
                     .commit(Command::SupersedeVolumes { node, names })
                     .await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if restoring, choosing or removing a lost volume would delete a standby copy that its user may still want.
+    pub(crate) async fn check_copy_given_up(&self, name: &str) -> Result<(), Error> {
+        let term = self.core.term();
+        let deadline = clock::deadline(REPORT_TIMEOUT);
+        while volume_holds::check(&self.core.cluster(), name).is_err() {
+            // Only the leader gets reports.
+            term.ensure_current()?;
+            let checked = self.core.view(|view| {
+                whereabouts::check_copy_given_up(view, &term.agents.keeper_statuses(view), name)
+            });
+            let is_unreported = matches!(checked, Err(Uncertainty::UnreportedCopyAtRisk { .. }));
+            if !is_unreported || clock::instant() >= deadline {
+                return checked.map_err(Error::conflict);
+            }
+            tokio::time::sleep(REPORT_POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -74,9 +74,12 @@ pub fn is_disputed(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &st
     let primary = volume.primary().and_then(|it| statuses.get(&it));
     let found = primary.and_then(|it| it.inspected.get(name)?.as_ref());
     let is_original = found.is_some() && found == copy.identity.as_ref();
-    let is_given_up = volume.protection.overrides.contains_key(labels::REPLICA)
-        && volume.options().replica.is_none();
-    !is_original && !is_given_up
+    !is_original && !is_given_up(volume)
+}
+
+/// Returns true if a user has turned a volume's replica off, and so allows its copies to be deleted.
+pub(super) fn is_given_up(volume: &Volume) -> bool {
+    volume.protection.overrides.contains_key(labels::REPLICA) && volume.options().replica.is_none()
 }
 
 /// Returns true if a volume may get a standby on a node. That would replace a [disputed](is_disputed) copy there,

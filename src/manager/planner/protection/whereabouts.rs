@@ -15,6 +15,9 @@ use super::{Statuses, copies, has_keeper};
 use crate::requests::volumes::lookup::Found;
 use crate::view::{View, volumes};
 
+/// The condition for a promotion while a node has a volume with the name of the lost one.
+const WITHOUT_ORIGINAL: &str = "Once no node has a volume of this name";
+
 /// Why it is not known where a volume's current data is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Uncertainty {
@@ -45,7 +48,9 @@ pub enum Uncertainty {
     },
     /// The original is in doubt, and a node still has a standby copy.
     #[error(
-        "{cause}. {condition}, `flotilla volume promote {name}` continues on the copy that node {node} still has"
+        "node {node} has a standby copy, which is usually newer than any backup. {condition}, `flotilla volume promote \
+         {name}` continues on it. Other remedies delete that copy, so they need `flotilla volume protect {name} --replica \
+         off` first. About the original: {cause}"
     )]
     CopyRemains {
         /// What is known about the original.
@@ -56,6 +61,28 @@ pub enum Uncertainty {
         /// The volume.
         name: String,
         /// The node with the copy.
+        node: String,
+    },
+    /// A request would lead to the deletion of a lost volume's standby copy.
+    #[error(
+        "node {node} has a standby copy of volume {name}, which may have the newest data and would be deleted: continue on \
+         it with `flotilla volume promote {name}`, or give it up with `flotilla volume protect {name} --replica off`"
+    )]
+    CopyAtRisk {
+        /// The volume.
+        name: String,
+        /// The node with the copy.
+        node: String,
+    },
+    /// The same while a node that may have the copy is silent.
+    #[error(
+        "node {node} has not reported, and may have a standby copy of volume {name}, which would be deleted: wait for the \
+         node, or give any copy up with `flotilla volume protect {name} --replica off`"
+    )]
+    UnreportedCopyAtRisk {
+        /// The volume.
+        name: String,
+        /// The node.
         node: String,
     },
     /// A node that may have a newer standby copy is silent.
@@ -118,10 +145,10 @@ pub fn find(
             let holders = volumes::volume_holders(view, name);
             let (why, condition) = match (returned_to(view, volume), holders.first()) {
                 (Some(node), _) => match recognise(view, statuses, volume, node) {
-                    Err(why) => (why, "Without that volume"),
+                    Err(why) => (why, WITHOUT_ORIGINAL),
                     found => return Some(found),
                 },
-                (_, Some(other)) => (doubt(name, other.info.name.as_str()), "Without that volume"),
+                (_, Some(other)) => (doubt(name, other.info.name.as_str()), WITHOUT_ORIGINAL),
                 (_, None) => {
                     let why = volume_holds::check(view.cluster, name).err()?;
                     (
@@ -213,6 +240,33 @@ pub fn check_all_copies_known(
     }
 }
 
+/// Fails if a lost volume has a standby copy, or may have one, that its user has not given up. Any way to end the hold
+/// other than a promotion deletes that copy.
+pub fn check_copy_given_up(
+    view: &View<'_>,
+    statuses: &Statuses,
+    name: &str,
+) -> Result<(), Uncertainty> {
+    let is_at_risk = |it: &Volume| {
+        matches!(it.protection.hold, Some(Hold::Lost { .. })) && !copies::is_given_up(it)
+    };
+    let Some(volume) = view.cluster.volume(name).filter(|it| is_at_risk(it)) else {
+        return Ok(());
+    };
+    if let Some((node, _)) = last_copy(view, statuses, name) {
+        return Err(Uncertainty::CopyAtRisk {
+            name: name.to_owned(),
+            node: view.node_name(node),
+        });
+    }
+    match check_all_copies_known(view, statuses, name) {
+        Err(Uncertainty::CopiesUnreported { name, node }) if volume.is_replicated() => {
+            Err(Uncertainty::UnreportedCopyAtRisk { name, node })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Fails if a node has a volume with the name of a lost one. It may be the original, and still be written to.
 pub fn check_no_original(view: &View<'_>, name: &str) -> Result<(), Uncertainty> {
     let holders = volumes::volume_holders(view, name);
@@ -242,7 +296,9 @@ fn recognise(
 ) -> Result<Whereabouts, Uncertainty> {
     let name = &volume.spec.name;
     let node = view.node_name(id);
-    let recorded = volume.protection.identity.as_ref();
+    // Another directory would replace the copy.
+    let copied = || last_copy(view, statuses, name)?.1.identity.as_ref();
+    let recorded = volume.protection.identity.as_ref().or_else(copied);
     match statuses.get(&id).and_then(|it| it.inspected.get(name)) {
         Some(Some(found)) if recorded.is_none_or(|it| it == found) => Ok(Whereabouts::on(id)),
         Some(_) => Err(doubt(name, &node)),

@@ -170,3 +170,75 @@ fn a_forgotten_copy_stays_until_its_original_is_recognised() {
         });
     }
 }
+
+#[test]
+fn the_copy_of_a_lost_volume_is_deleted_only_after_it_was_given_up() {
+    // Whether the volume is lost, its copy is reported, its standby is down, and its replica was turned off.
+    let rows = [
+        ([false, true, false, false], None),
+        ([true, true, false, false], Some("host2 has a standby copy")),
+        ([true, false, true, false], Some("host2 has not reported")),
+        ([true, false, false, false], None),
+        ([true, true, false, true], None),
+        ([true, false, true, true], None),
+    ];
+    for (row, expected) in rows {
+        let [is_lost, is_reported, is_down, is_off] = row;
+        let mut world = world("wait");
+        let mut statuses = report(&world, |_| {});
+        statuses.retain(|_, _| is_reported);
+        let name = || "data".to_owned();
+        if is_lost {
+            world.apply(Command::LoseVolume {
+                name: name(),
+                node: node(1),
+            });
+        }
+        if is_down {
+            world.loses(2);
+        }
+        if is_off {
+            let step = ProtectionStep::SetOverrides {
+                overrides: [("com.flotilla.replica".to_owned(), "off".to_owned())].into(),
+                changes_fencing: true,
+            };
+            world.apply(Command::ProtectVolume { name: name(), step });
+        }
+        let checked = world.view(|view| whereabouts::check_copy_given_up(view, &statuses, "data"));
+        let why = checked.err().map(|it| it.to_string());
+        assert_eq!(why.is_some(), expected.is_some(), "{row:?}: {why:?}");
+        assert!(
+            why.unwrap_or_default()
+                .contains(expected.unwrap_or_default())
+        );
+    }
+}
+
+#[test]
+fn the_copy_is_advised_first_and_tells_another_directory_from_its_original() {
+    let mut world = world("wait");
+    let mut statuses = report(&world, |it| it.identity = Some("own".to_owned()));
+    let name = "data".to_owned();
+    world.apply(Command::LoseVolume {
+        name,
+        node: node(1),
+    });
+    let find = |world: &World, statuses: &Statuses| {
+        world.view(|view| whereabouts::find(view, statuses, volume(world)).unwrap())
+    };
+    let advice = find(&world, &statuses).unwrap_err().to_string();
+    let (before, _) = advice.split_once("volume restore").unwrap();
+    assert!(before.contains("volume promote"), "{advice}");
+    world.lists_volumes(1, &json!([{"Name": "data", "Driver": "local"}]));
+    for found in ["own", "other"] {
+        let inspected = [("data".to_owned(), Some(found.to_owned()))].into();
+        statuses.insert(
+            node(1),
+            Status {
+                inspected,
+                ..idle()
+            },
+        );
+        assert_eq!(find(&world, &statuses).is_ok(), found == "own");
+    }
+}
