@@ -75,7 +75,12 @@ fn lost(loss: &Loss, line: &mut impl FnMut(String)) {
             [volume] => format!(", with volume {volume}"),
             volumes => format!(", with volumes {}", volumes.join(", ")),
         };
-        line(format!("  {} on {}{volumes}", moved.container, moved.node));
+        let without = moved.without.as_ref();
+        let without = without.map_or_else(String::new, |it| format!(", without the data of {it}"));
+        line(format!(
+            "  {} on {}{volumes}{without}",
+            moved.container, moved.node
+        ));
     }
     if !loss.stranded.is_empty() {
         line("These could no longer run:".to_owned());
@@ -99,6 +104,7 @@ mod tests {
                     container: "a".to_owned(),
                     node: "host2".to_owned(),
                     volumes: vec!["log".to_owned()],
+                    without: Some("volume cache".to_owned()),
                 }],
                 stranded: vec![Stranded {
                     container: "b".to_owned(),
@@ -111,7 +117,7 @@ mod tests {
         };
         assert_eq!(
             text(&plan, 1),
-            "Without host1, 1 of its 2 containers could run elsewhere\n  a on host2, with volume log\n\
+            "Without host1, 1 of its 2 containers could run elsewhere\n  a on host2, with volume log, without the data of volume cache\n\
              These could no longer run:\n  b: volume data is on that node only\n"
         );
     }

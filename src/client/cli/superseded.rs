@@ -41,7 +41,7 @@ pub(super) fn about(node: &Node) -> String {
         line("\nTo inspect one:");
         line(&format!("  docker {} {}", verb(example), example.name));
     }
-    line("\nTo remove them:");
+    line("\nTo remove them, which deletes their data:");
     for removal in [
         command("rm -f", &containers),
         command("volume rm", &volumes),
@@ -126,7 +126,7 @@ While host1 was out of the cluster, these were replaced or removed. They are kep
 To inspect one:
   docker start db.superseded
 
-To remove them:
+To remove them, which deletes their data:
   docker rm -f db.superseded tmp.superseded
   docker volume rm host1/data
 

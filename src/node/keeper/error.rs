@@ -24,7 +24,7 @@ pub(crate) enum Error {
     /// The volume is not the one from which its standby copy was made.
     #[error(
         "volume {0} was created again on its node, or its disk is not mounted, so its copy is kept: use it with \
-         `flotilla volume promote {0}`, or turn the replica off and on again"
+         `flotilla volume promote {0}`, or delete it by turning the replica off and on again"
     )]
     Recreated(String),
     #[error(

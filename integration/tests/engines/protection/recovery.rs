@@ -142,6 +142,7 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         starts.trim() == "start",
         "the outdated data was used: {starts}"
     );
+    is_refused(cluster, "volume move host1/data host2", "is superseded")?;
     // The manual's advice removes only the outdated data.
     cluster.ok("volume rm host1/data")?;
     ensure!(lab.host(0).docker(&["volume", "inspect", "data"]).is_err());

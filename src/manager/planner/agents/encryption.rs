@@ -247,7 +247,7 @@ fn exposed_container(view: &View<'_>, placement: &Placement) -> String {
             "service {service} of project {project} still accepts unencrypted connections: run `docker compose -p {project} up -d --force-recreate --no-deps {service}`"
         ),
         None => format!(
-            "container {0} still accepts unencrypted connections: remove it with `docker rm -f {0}`, and run it again",
+            "container {0} still accepts unencrypted connections: remove it with `docker rm -f {0}`, which deletes its files outside volumes, and run it again",
             placement.name
         ),
     }

@@ -111,7 +111,7 @@ pub fn disputes(view: &View<'_>, statuses: &Statuses, name: &str) -> Vec<String>
     let describe = |node: &NodeId| {
         format!(
             "node {} has a standby copy from before the managers were restored, which may have other data. If this volume \
-             is not its original, remove the volume, or its node if that is gone, and run `flotilla volume promote {name}`. \
+             is not its original, remove the volume, which deletes its data, or its node if that is gone, and run `flotilla volume promote {name}`. \
              To delete the copy instead, run `flotilla volume protect {name} --replica off`",
             view.node_name(*node)
         )

@@ -27,7 +27,7 @@ pub enum Uncertainty {
     /// A node has a volume of that name, which is not known to be the original.
     #[error(
         "node {node} has a volume {name}, which may be incomplete or another one. Check its data, and then continue with it \
-         (`docker volume create {node}/{name}`) or delete it (`docker volume rm {node}/{name}`)"
+         (`docker volume create {node}/{name}`) or delete it with its data (`docker volume rm {node}/{name}`)"
     )]
     Unrecognised {
         /// The volume.
@@ -38,7 +38,7 @@ pub enum Uncertainty {
     /// The volume's former node has it again, and its keeper has not inspected it.
     #[error(
         "node {node} has it again, but its keeper has not checked the directory yet. `docker volume create {node}/{name}` \
-         continues without that check"
+         continues without that check, even if the directory is empty"
     )]
     Unchecked {
         /// The volume.
@@ -87,7 +87,7 @@ pub enum Uncertainty {
     },
     /// A node that may have a newer standby copy is silent.
     #[error(
-        "node {node} has not reported its copies, and may have a newer one of volume {name}: wait for it, or use --force"
+        "node {node} has not reported its copies, and may have a newer one of volume {name}: wait for it, or use --force, which gives that copy up"
     )]
     CopiesUnreported {
         /// The volume.
@@ -107,7 +107,7 @@ pub enum Uncertainty {
     /// A standby has newer data than any node of the cluster.
     #[error(
         "node {standby} has a newer copy from a node that is not in the cluster. Add that node, or continue with \
-         the older data: `docker volume create {node}/{name}`"
+         the older data, which deletes that copy: `docker volume create {node}/{name}`"
     )]
     ForeignCopy {
         /// The volume.

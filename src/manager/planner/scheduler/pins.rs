@@ -226,7 +226,7 @@ fn not_superseded(view: &View<'_>, name: &str) -> Vec<Pin> {
     let pin = |node: &Arc<Node>| {
         let reference = format!("{}/{name}", node.info.name);
         let why = format!(
-            "volume {name}, of which it has a superseded one: `docker volume rm {reference}` removes that, `docker volume \
+            "volume {name}, of which it has a superseded one: `docker volume rm {reference}` deletes its data, `docker volume \
              create {reference}` reuses it"
         );
         excluding(view, node.info.id, why)
@@ -356,7 +356,7 @@ fn held_by(
         several => {
             let names: Vec<_> = several.iter().map(|node| node.info.name.as_str()).collect();
             Err(Unplaceable::Conflict(format!(
-                "volume {name} exists on {}, and each has different data: choose one with `docker volume create NODE/{name}`, or remove or rename all but one on those nodes",
+                "volume {name} exists on {}, and each has different data: choose one with `docker volume create NODE/{name}`, or delete all but one, with their data, on those nodes",
                 names.join(", ")
             )))
         }

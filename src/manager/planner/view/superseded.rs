@@ -64,8 +64,8 @@ impl View<'_> {
         let node = node.map_or("another node", |node| node.name.as_str());
         let here = &container.host.name;
         Some(format!(
-            "volume {volume} is on {node} now, and this container has the one of {here}: remove the other one first (`docker \
-             volume rm {volume}`)"
+            "volume {volume} is on {node} now, and this container has the one of {here}: `docker volume rm {volume}` \
+             makes way for it, but deletes the current data on {node}"
         ))
     }
 }

@@ -31,6 +31,15 @@ pub(super) async fn begin(
             "volume {volume} is on no node yet: the first container that mounts it decides"
         ))
     })?;
+    let current = proxy.manager.view(|view| {
+        let node = view.cluster.volume(&volume)?.location.bound()?;
+        (node != from).then(|| view.node_name(node))
+    });
+    if let Some(current) = current {
+        return Err(ApiError::conflict(format!(
+            "that volume is superseded, and cannot be moved: the current data of {volume} is on node {current}"
+        )));
+    }
     if from == to {
         let why = format!("volume {volume} is on node {} already", request.node);
         return Err(ApiError::conflict(why));

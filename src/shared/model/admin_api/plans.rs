@@ -74,6 +74,9 @@ pub struct Moved {
     /// The volumes that move with the container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
+    /// Describes a volume whose data stays behind, so that the container starts with an empty one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub without: Option<String>,
 }
 
 /// A container that could no longer run.

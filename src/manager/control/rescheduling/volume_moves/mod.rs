@@ -194,7 +194,7 @@ impl Rescheduler {
             let response = in_time(&to, to.inspect_volume(volume));
             if response.await?.status != StatusCode::NOT_FOUND {
                 return Err(Error::Conflict(format!(
-                    "node {} has another volume {volume}: `docker volume rm {}/{volume}` removes that",
+                    "node {} has another volume {volume}: `docker volume rm {}/{volume}` deletes that one with its data",
                     to.info.name, to.info.name
                 )));
             }

@@ -110,12 +110,35 @@ pub fn warnings(
     let image = observed.and_then(|node| node.images.find(&wanted.image));
     let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
     all.extend(label_warnings::of_container(wanted, image));
+    all.extend(abandoned_volumes(view, wanted));
     if !has_team {
         let volumes = wanted.volumes.iter().map(|it| &*it.name);
         let networks = wanted.networks.iter().map(|it| &**it);
         all.extend(ownership::warnings(view.cluster, volumes, networks));
     }
     all
+}
+
+/// Returns a warning for each volume that a container's label lets it leave behind.
+fn abandoned_volumes(view: &View<'_>, wanted: &Create<'_>) -> Vec<String> {
+    let label = wanted.label(labels::ON_NODE_LOSS);
+    if !label.is_some_and(|it| it.trim().eq_ignore_ascii_case("move")) {
+        return Vec::new();
+    }
+    let records = wanted
+        .volumes
+        .iter()
+        .filter_map(|it| view.cluster.volume(&it.name));
+    let local = records.filter(|it| it.location.bound().is_some() && !it.is_replicated());
+    local.map(|it| {
+        format!(
+            "with {}=move, the container starts without the data of volume {} if its node is lost: to keep the data, give \
+             the volume a standby copy (label {})",
+            labels::ON_NODE_LOSS,
+            it.spec.name,
+            labels::REPLICA
+        )
+    }).collect()
 }
 
 /// Returns true if the container takes host ports for the ports that its image exposes.
@@ -137,6 +160,29 @@ mod tests {
     use crate::view::testing::{CLUSTER, World, reservation};
     use api_compat::extensions::labels;
     use serde_json::json;
+
+    #[test]
+    fn a_label_that_abandons_data_causes_a_warning() {
+        let mut world = World::swarm(&[flotilla_model::Resources::ZERO; 2]);
+        world.apply(flotilla_state::Command::AddVolume {
+            spec: flotilla_model::VolumeSpec::plain("data"),
+            on: Some(crate::view::testing::node(1)),
+            is_created: true,
+        });
+        for (label, bind, expected) in [
+            ("move", "data:/v", 1),
+            ("hold", "data:/v", 0),
+            ("move", "/srv:/v", 0),
+        ] {
+            let text = json!({"Image": "it", "Labels": {labels::ON_NODE_LOSS: label}, "HostConfig": {"Binds": [bind]}});
+            let text = text.to_string();
+            let wanted = Body::parse(text.as_bytes())
+                .and_then(|it| it.read())
+                .expect("a create");
+            let warnings = world.view(|view| abandoned_volumes(view, &wanted));
+            assert_eq!(warnings.len(), expected, "{text}");
+        }
+    }
 
     #[test]
     fn the_order_has_image_ports_inherited_exclusivity_and_the_bind_policy() {

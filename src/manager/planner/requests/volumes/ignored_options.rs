@@ -24,7 +24,7 @@ pub fn warning(view: &View<'_>, name: &str, given: &BTreeMap<String, String>) ->
         .collect();
     (!differing.is_empty()).then(|| {
         format!(
-            "volume {name} exists with other driver options ({}), and keeps them: give the volume a new name, or remove it first",
+            "volume {name} exists with other driver options ({}), and keeps them: give the volume a new name, or remove it first, which deletes any data that it stores on its node",
             differing.join(", ")
         )
     })

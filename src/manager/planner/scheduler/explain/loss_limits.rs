@@ -104,6 +104,7 @@ mod tests {
                 container: "web".to_owned(),
                 node: "host2".to_owned(),
                 volumes: Vec::new(),
+                without: None,
             }],
             ..Loss::default()
         };

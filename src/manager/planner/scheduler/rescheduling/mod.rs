@@ -226,6 +226,7 @@ impl Scheduler {
                             container: member.name.clone(),
                             node: node.clone(),
                             volumes: member.volumes.iter().cloned().collect(),
+                            without: member.abandoned_volume(view),
                         }));
                     loss.stranded
                         .extend(end.into_iter().map(Workload::left_behind));
@@ -370,6 +371,7 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Mov
             container: new.name.clone(),
             node: view.node_name(new.node),
             volumes: Vec::new(),
+            without: None,
         })
     })
 }

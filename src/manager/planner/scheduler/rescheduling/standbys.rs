@@ -122,6 +122,7 @@ impl Scheduler {
                 container: it.container,
                 node: node.clone(),
                 volumes: group.volumes.iter().cloned().collect(),
+                without: None,
             }));
         }
     }

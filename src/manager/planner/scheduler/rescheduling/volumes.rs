@@ -299,7 +299,7 @@ fn volume_conflict_pins(view: &View<'_>, name: &str) -> Vec<Pin> {
                  again then"
             ),
             false => format!(
-                "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` removes that"
+                "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` deletes that one with its data"
             ),
         };
         pins::excluding(view, id, why)

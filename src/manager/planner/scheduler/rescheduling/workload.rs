@@ -20,7 +20,7 @@ use super::NodeLossPlan;
 use super::create_spec::observed_spec;
 use crate::scheduler::affinities::{self, PendingContainer};
 use crate::scheduler::{Pin, Request, Scheduler, image_stores, pins};
-use crate::view::volumes::replicated;
+use crate::view::volumes::{pinned_by_other, replicated};
 use crate::view::{View, images, networks};
 
 /// A container of the lost node, and its needs on another one.
@@ -73,6 +73,12 @@ impl Workload {
     /// Returns true if a drain should wait for it. A task has no restart policy either, but its service keeps it running.
     pub(super) fn exits_by_itself(&self) -> bool {
         self.is_job && !self.is_task
+    }
+
+    /// Describes a volume whose data it would not take to another node.
+    pub(super) fn abandoned_volume(&self, view: &View<'_>) -> Option<String> {
+        let placement = view.cluster.placement(self.placement?)?;
+        pinned_by_other(view, placement, &self.volumes).map(|it| it.to_string())
     }
 
     pub(super) fn left_behind(&self) -> Stranded {
@@ -258,7 +264,9 @@ impl Scheduler {
             stays: tie
                 .map(|what| match (plan.because, requested) {
                     (MoveReason::Lost, None | Some(OnNodeLoss::Hold)) if is_disposable => format!(
-                        "{what} is on that node only, and it has no label {}=move",
+                        "{what} is on that node only: to fail over, local data needs a standby copy (label {}); with the \
+                         label {}=move, it would start without that data",
+                        labels::REPLICA,
                         labels::ON_NODE_LOSS
                     ),
                     _ => format!("{what} is on that node only"),
