@@ -98,6 +98,12 @@ pub(crate) fn killed_writer(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         Ok(host.ps(&["-q", "-f", "volume=data"])?.is_empty())
     })?;
     ensure!(size()? == before, "the former writer resumed");
+    // The writes that the failover has lost can be read, but not changed.
+    let old = "run --rm -v host1/data:/old busybox";
+    ensure!(cluster.ok(&format!("{old} stat -c %s /old/file"))? == before.trim());
+    let refused = cluster.ok(&format!("{old} sh -c 'rm /old/file 2>&1 || true'"))?;
+    contains(&refused, "Read-only")?;
+    ensure!(size()? == before, "the old data has changed");
     Ok(())
 }
 

@@ -42,6 +42,7 @@ use flotilla_model::admin_api::{Node, RebalanceRequest};
 use flotilla_model::policy_settings::format_policy;
 use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
 use flotilla_planner::requests::containers::create::correct_labels;
+use flotilla_planner::requests::containers::old_volumes;
 use flotilla_planner::scheduler::{CreateInput, WithVolumes};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -312,9 +313,14 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     let create = create.to_string();
     let count = request.count.unwrap_or(1);
     let mut corrected = Vec::new();
+    let mut mounted = Vec::new();
     let mut body = CreateBody::parse(create.as_bytes())?;
     correct_labels(&mut body, None)?;
     let mut body = body.apply(&mut corrected)?;
+    proxy
+        .manager
+        .view(|view| old_volumes::mount(view, &mut body))?;
+    let mut body = body.apply(&mut mounted)?;
     let create = read_create(proxy, None, &mut body, ApiVersion::MAX).await?;
     let manager = &proxy.manager;
     let id = RequestId::from_bytes(clock::random_bytes());

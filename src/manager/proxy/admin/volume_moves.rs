@@ -37,7 +37,8 @@ pub(super) async fn begin(
     });
     if let Some(current) = current {
         return Err(ApiError::conflict(format!(
-            "that volume is superseded, and cannot be moved: the current data of {volume} is on node {current}"
+            "that volume is superseded, and cannot be moved: the current data of {volume} is on node {current}. To read \
+             the old data, mount it with `docker run -v NODE/{volume}:/old`"
         )));
     }
     if from == to {

@@ -15,6 +15,7 @@ use flotilla_planner::access::ingress;
 use flotilla_planner::requests::containers::create::{
     self, CreateRequest, correct_labels, uses_exposed_ports,
 };
+use flotilla_planner::requests::containers::old_volumes;
 use flotilla_planner::revisions::compose::member_of_project;
 use flotilla_planner::scheduler::{CreateInput, Unplaceable};
 use flotilla_planner::sockets;
@@ -41,11 +42,16 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     // Each step reads the labels that the one before has set. A step that changes nothing costs no parse.
     let mut labelled = Vec::new();
     let mut corrected = Vec::new();
+    let mut mounted = Vec::new();
     let mut body = Body::parse(&bytes)?;
     let mut warnings = deploy_keys::apply(proxy, &exchange, &mut body)?;
     let mut body = body.apply(&mut labelled)?;
     let reserved = correct_labels(&mut body, team)?;
     let mut body = body.apply(&mut corrected)?;
+    if team.is_none() {
+        manager.view(|view| old_volumes::mount(view, &mut body))?;
+    }
+    let mut body = body.apply(&mut mounted)?;
 
     if proxy.fleet.hosts().is_empty() {
         return Err(nodes::no_node_error(proxy));
