@@ -121,8 +121,8 @@ struct Rm {
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 
-    /// Remove the node without a drain, even if it has containers. Tasks are stopped. Other containers stay on the engine
-    /// unmanaged, and their names are released
+    /// Remove the node without a drain, even if it has containers. Tasks, exclusive containers and the containers of
+    /// protected volumes are stopped. Containers other than tasks stay on the engine unmanaged, and their names are released
     #[arg(short, long)]
     force: bool,
 }

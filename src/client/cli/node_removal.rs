@@ -32,6 +32,10 @@ pub(crate) fn text(node: &str, report: &NodeRemoval) -> String {
     for (title, names) in [
         ("containers, which are unmanaged now", &report.containers),
         (
+            "containers stopped, because their work may continue on another node",
+            &report.stopped,
+        ),
+        (
             "objects of Flotilla, which containers there need",
             &report.in_use,
         ),

@@ -166,6 +166,10 @@ impl Cluster {
             Command::RemoveNode { node, force } => nodes::remove_node(self, node, force)
                 .inspect(|_| monitoring::forget_node(self, node)),
             Command::RetireEngine { endpoint } => nodes::retire_engine(self, endpoint),
+            Command::SettleLeftovers {
+                endpoint,
+                containers,
+            } => Ok(crate::leftovers::settle(self, endpoint, &containers)),
             Command::ReportNode { node, engine } => nodes::report_node(self, node, engine),
             Command::MarkNodeReady { node } => nodes::mark_ready(self, node),
             Command::MarkNodeDown { node, reason } => nodes::mark_down(self, node, reason),

@@ -229,6 +229,13 @@ pub enum Command {
         /// The address at which managers would have reached the engine.
         endpoint: String,
     },
+    /// Records that a removed engine has made the last changes to some of its [containers](crate::leftovers).
+    SettleLeftovers {
+        /// The engine.
+        endpoint: String,
+        /// The containers.
+        containers: Vec<ContainerId>,
+    },
     /// Records what an engine reports about itself.
     ReportNode {
         /// The node.

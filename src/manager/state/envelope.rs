@@ -48,6 +48,8 @@ pub(crate) const ENCRYPTION: u32 = 14;
 pub(crate) const FENCING_FOR_AUTO: u32 = 14;
 /// The feature level that adds suspended credentials, exposed keys, and the key of the state in the repository.
 pub(crate) const CREDENTIALS: u32 = 14;
+/// The feature level that records the containers that a removed node has yet to stop.
+pub(crate) const LEFTOVERS: u32 = 14;
 /// The feature level that adds the owners of the ports that managers forward to containers.
 pub(crate) const FORWARDED_PORTS: u32 = 14;
 
@@ -103,6 +105,8 @@ impl Command {
             *level
         } else if matches!(self, Self::Encrypt { .. }) {
             ENCRYPTION
+        } else if matches!(self, Self::SettleLeftovers { .. }) {
+            LEFTOVERS
         } else if matches!(self, Self::ConfirmRestore | Self::ExposeKeys { .. }) {
             CREDENTIALS
         } else if let Self::StepRepository {

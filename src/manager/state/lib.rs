@@ -230,6 +230,9 @@ pub struct Retired {
     /// Set if the node was not removed, and has another endpoint now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved: Option<NodeId>,
+    /// The containers that the engine has yet to stop, or to give their restart policies back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<leftovers::Leftover>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -8,10 +8,11 @@ use flotilla_model::{
 use flotilla_protocol::agent::{Keys, Kind};
 use jiff::Timestamp;
 
+use crate::envelope::LEFTOVERS;
 use crate::refusal::{Change, Refusal};
 use crate::{
-    Cluster, MOVES, Retired, deferred, networks, protection, replaced, restarts, stray_volumes,
-    superseded, volume_holds, volume_moves, volumes,
+    Cluster, MOVES, Retired, deferred, leftovers, networks, protection, replaced, restarts,
+    stray_volumes, superseded, volume_holds, volume_moves, volumes,
 };
 
 pub(super) fn add_node(
@@ -122,6 +123,7 @@ pub(super) fn set_node_endpoint(
         at: cluster.now,
         superseded_volumes: Vec::new(),
         moved: Some(id),
+        leftovers: Vec::new(),
     };
     cluster.retired.insert(node.endpoint.clone(), former);
     cluster.retired.remove(&endpoint);
@@ -176,6 +178,10 @@ pub(super) fn remove_node(
     restarts::check_no_waiting_replacement(cluster, id)?;
     volume_holds::check_node(cluster, id)?;
     protection::forget_standbys_on(cluster, id)?;
+    let leftovers = match cluster.feature_level() >= LEFTOVERS {
+        true => leftovers::on(cluster, id),
+        false => Vec::new(),
+    };
     let requests: Vec<_> = cluster.index.requests_on(id).collect();
     for request in requests {
         cluster.take(request);
@@ -201,6 +207,7 @@ pub(super) fn remove_node(
         at: cluster.now,
         superseded_volumes,
         moved: None,
+        leftovers,
     };
     cluster.retired.insert(node.endpoint.clone(), retired);
     Ok(Change::NodeRemoved(id))
@@ -219,6 +226,7 @@ pub(super) fn retire_engine(cluster: &mut Cluster, endpoint: String) -> Result<C
         at: cluster.now,
         superseded_volumes: Vec::new(),
         moved: None,
+        leftovers: Vec::new(),
     });
     Ok(Change::EngineRetired(endpoint))
 }

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::{Host, Lab};
+use integration::wait;
 
 use super::{CREATE, contains, runs, swarm};
 
@@ -128,11 +129,26 @@ pub(super) fn after_a_return(lab: &Lab) -> Result<()> {
     // It ignores SIGTERM, so its stop takes longer than `node add` waits.
     cluster.ok("service create -d --no-resolve-image --name slow --mode global --network front busybox sleep 600")?;
     runs(&cluster, "slow", "3/3")?;
+    cluster.ok(
+        "run -d --name writer --restart always --stop-signal KILL -l com.flotilla.exclusive=true \
+         -e constraint:node==host2 busybox sleep 600",
+    )?;
     host.hang()?;
-    cluster.wait_until_ready(2)?;
+    let state = "node inspect -f {{.Status.State}} host2";
+    cluster.wait_for_output(state, "down", super::TIMEOUT)?;
     let removed = cluster.flotilla("node rm --force host2")?;
     host.resume()?;
     contains(&removed.stderr, "add the node and remove it again")?;
+    wait::until_true("the tasks and the writer to stop", super::TIMEOUT, || {
+        let running = host.docker(&["ps", "--format", "{{.Names}}"])?;
+        let format = "{{.HostConfig.RestartPolicy.Name}}";
+        let policy = host.docker(&["inspect", "-f", format, "writer"])?;
+        Ok(policy.trim() == "unless-stopped"
+            && ["writer", "web.", "agent."]
+                .iter()
+                .all(|it| !running.contains(it)))
+    })?;
+    host.docker(&["rm", "writer"])?;
     cluster
         .flotilla(&format!("node add {}", host.tcp()))?
         .ok()?;

@@ -41,6 +41,11 @@ pub(crate) fn stopped_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         .flotilla(&format!("node rm --force {}", new.name()))?
         .ok()?;
     agents::wait_until_removed(new)?;
+    ensure!(
+        new.ps(&["-q", "-f", "volume=data"])?.is_empty(),
+        "the writer runs"
+    );
+    new.docker(&["start", "writer"])?;
     keeps_writing(new)?;
     old.power_off()
 }

@@ -238,6 +238,9 @@ pub(crate) fn removed_primary(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let manager = cluster.manager.unix();
     cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
     in_volume(cluster, "data", "touch file")?;
+    cluster.ok(
+        "run -d --name writer --restart always --stop-signal KILL -v data:/v busybox sleep 1000",
+    )?;
     // The cluster restarts this one. Its protection ends first, as in `flotilla uninstall`.
     cluster.ok("volume create --label com.flotilla.replica=1s --label com.flotilla.failover=auto host1/own")?;
     cluster.ok(
@@ -255,6 +258,7 @@ pub(crate) fn removed_primary(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         lab.host(0).docker(&["inspect", "-f", format, name])
     };
     contains(&state("stays")?, "running always")?;
+    contains(&state("writer")?, "exited unless-stopped")?;
     wait_for(&manager, "data", "the advice", |it| {
         it.problems
             .concat()

@@ -223,7 +223,10 @@ pub(crate) fn leaving_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
             "writer",
         ])
     };
-    for end in ["volume protect data --replica off", "node rm --force host1"] {
+    for (end, expected) in [
+        ("volume protect data --replica off", "running"),
+        ("node rm --force host1", "exited"),
+    ] {
         let before = state()?;
         cluster
             .flotilla(
@@ -235,10 +238,11 @@ pub(crate) fn leaving_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
                 .map(Some)
         })?;
         cluster.flotilla(end)?.ok()?;
-        wait::until_true("the writer's new start", TIMEOUT, || {
-            state().map(|it| it != before && it.starts_with("running"))
+        wait::until_true("the writer's new state", TIMEOUT, || {
+            state().map(|it| it != before && it.starts_with(expected))
         })?;
         agents::wait_until_removed(host)?;
+        contains(&state()?, expected)?;
     }
     Ok(())
 }

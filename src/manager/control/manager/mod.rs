@@ -26,6 +26,7 @@ use crate::leader::peers::Leader;
 use crate::leader::term::Term;
 use crate::metrics::Metrics;
 use crate::networks::health::OverlayChecks;
+use crate::nodes::leftovers::RemovedNodes;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::rescheduling::rebalance::AutoRebalance;
 use crate::rescheduling::volume_moves::collection::HelperCollection;
@@ -165,6 +166,7 @@ impl Manager {
             () = background.repeat(AutoRebalance::new(&self.rescheduler, term)) => {}
             () = background.repeat(HelperCollection(&self.rescheduler)) => {}
             () = background.repeat(Autoscaling::new(&self.autoscaler, term)) => {}
+            () = background.repeat(RemovedNodes(&self.nodes)) => {}
             () = Arc::clone(&self.files).maintain() => {}
             () = self.protector.maintain(term) => {}
             () = self.projects.maintain(term) => {}

@@ -7,7 +7,7 @@ mod confirmed_loss;
 mod endpoints;
 pub(crate) mod engine_tls;
 mod host_checks;
-mod leftovers;
+pub(crate) mod leftovers;
 mod local_node;
 pub(crate) mod lost_containers;
 pub(crate) mod reachability;

@@ -1,8 +1,10 @@
 //! Removes a node from the cluster, and Flotilla's objects from its engine.
 //!
-//! The engine is cleaned after the commit, because reconciliation would recreate the objects of a node. Nothing repeats
-//! a cleanup that has failed: the response reports it, and the operator can add and remove the node again.
+//! The engine is cleaned after the commit, because reconciliation would recreate the objects of a node. Only the changes
+//! to [leftovers](super::leftovers) are repeated after a failure. The response reports it, and the operator can add and remove
+//! the node again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use flotilla_engine::{Host, Removal};
 use flotilla_model::admin_api::NodeRemoval;
-use flotilla_model::{NodeId, RequestId};
+use flotilla_model::{ContainerId, NodeId, Placement, RequestId};
 use flotilla_planner::protection::copies;
 use flotilla_planner::requests::nodes::removal::{
     Cleanup, Records, has_no_live_work, has_only_ended_tasks,
@@ -21,7 +23,6 @@ use flotilla_state::{Cluster, Command, Refusal, leftovers, protection, volume_ho
 use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
 
-use super::leftovers::settle;
 use crate::engine_calls::REMOVAL_TIMEOUT;
 use crate::leader::log::Proposal;
 use crate::networks::overlay::prune_images;
@@ -33,8 +34,8 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a removal waits for the tasks that a drain or a join is stopping.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a task may take to stop. Other changes of nodes wait meanwhile.
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a container may take to stop. Other changes of nodes wait meanwhile.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Manager {
     /// Removes a node, and reports what its engine keeps.
@@ -63,12 +64,18 @@ impl Manager {
             }
             let _joining = self.nodes.membership_lock.lock().await;
             let keeps_copies = self.keeps_copies(node, force)?;
+            let stopped = match &host {
+                Some(host) if force => Box::pin(self.stop_writers(host)).await?,
+                _ => BTreeMap::new(),
+            };
             let (records, agents) = core.view(|view| {
                 let switches = view.inventory.switches.on(node);
                 let agents = switches.filter_map(|it| Some((it.id, it.agent?.kind)));
                 (Records::of(view, node, force), agents.collect())
             });
             let leftovers = leftovers::on(&core.cluster(), node);
+            let endpoint = core.cluster().node(node).map(|it| it.endpoint.clone());
+            let endpoint = endpoint.unwrap_or_default();
             self.commit_removal(node, force).await?;
             let mut report = NodeRemoval::default();
             match host {
@@ -85,11 +92,16 @@ impl Manager {
                         Ok(remaining) => report = remaining,
                         Err(error) => report.problem = Some(error.to_string()),
                     }
-                    let settled =
-                        join_all(leftovers.iter().map(|it| settle(&host.client, it))).await;
-                    if let Some(error) = settled.into_iter().find_map(Result::err) {
+                    // This follows the keeper's end, which starts the containers that it has stopped for a copy.
+                    let ids = stopped.keys().copied().collect();
+                    let settling =
+                        self.nodes
+                            .settle_leftovers(&host.client, &endpoint, &leftovers, &ids);
+                    if let Err(error) = Box::pin(settling).await {
                         report.problem = Some(error.to_string());
                     }
+                    report.stopped = stopped.into_values().collect();
+                    report.stopped.sort();
                     if let Some(problem) = &report.problem {
                         tracing::warn!(node = %host.info.name, problem, "failed to clean up a removed node");
                     }
@@ -134,6 +146,56 @@ impl Manager {
                 None => Ok(copies::must_outlast_node(view, &statuses, node)),
             }
         })
+    }
+
+    /// Stops the containers whose work may continue elsewhere as soon as the removal is committed. Returns the names of those
+    /// that were running, other than tasks. A stop that fails is repeated after the commit.
+    async fn stop_writers(&self, host: &Host) -> Result<BTreeMap<ContainerId, String>, Error> {
+        let cluster = self.core.cluster();
+        let node = host.info.id;
+        let mut stopped = BTreeMap::new();
+        if !leftovers::may_remove(&cluster, node) {
+            return Ok(stopped);
+        }
+        let mut writers = Vec::new();
+        let mut tasks = Vec::new();
+        for placement in cluster.placements_on(node).filter(|it| it.holds_resources) {
+            match placement.belongs_to_task() {
+                true if placement.if_lost.exclusive.is_some() => {
+                    tasks.push(self.stop_writer(host, placement))
+                }
+                false if leftovers::is_writer(&cluster, placement) => {
+                    writers.push(self.stop_writer(host, placement))
+                }
+                true | false => {}
+            }
+        }
+        for outcome in join_all(writers).await {
+            stopped.extend(outcome?);
+        }
+        // Tasks come last, so that their services have no time to start others here.
+        join_all(tasks).await;
+        Ok(stopped)
+    }
+
+    /// Returns the container's ID and name if it was running, and has stopped.
+    async fn stop_writer(
+        &self,
+        host: &Host,
+        placement: &Placement,
+    ) -> Result<Option<(ContainerId, String)>, Error> {
+        let Some(id) = placement.container else {
+            return Ok(None);
+        };
+        let seen = self.core.fleet.inventory.get(&id);
+        if let Some(container) = seen.filter(|_| !placement.belongs_to_task()) {
+            let caller = self.core.as_caller();
+            self.containers.keep_stopped(&container, &caller).await?;
+        }
+        let outcome = host
+            .within(STOP_TIMEOUT, host.stop_container(&id, None))
+            .await;
+        Ok(matches!(outcome, Ok(true)).then(|| (id, placement.name.clone())))
     }
 
     async fn commit_removal(&self, node: NodeId, force: bool) -> Result<(), Error> {

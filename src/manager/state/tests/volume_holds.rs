@@ -45,6 +45,38 @@ fn a_removed_nodes_volume_waits_for_a_restore_or_its_removal() {
 }
 
 #[test]
+fn a_removed_nodes_writer_is_recorded_until_it_is_stopped() {
+    for (replica, expected) in [("10s", vec![(container(1), true)]), ("off", Vec::new())] {
+        let mut world = replicated();
+        let overrides = ProtectionStep::SetOverrides {
+            overrides: [("com.flotilla.replica".to_owned(), replica.to_owned())].into(),
+            changes_fencing: false,
+        };
+        world.ok(step("data", overrides));
+        let endpoint = world
+            .cluster
+            .node(node(1))
+            .expect("a node")
+            .endpoint
+            .clone();
+        world.ok(remove_node(1));
+        let left = &world
+            .cluster
+            .retired(&endpoint)
+            .expect("a record")
+            .leftovers;
+        let left = Vec::from_iter(left.iter().map(|it| (it.container, it.must_stop)));
+        assert_eq!(left, expected, "{replica}");
+        let containers = vec![container(1)];
+        world.ok(Command::SettleLeftovers {
+            endpoint,
+            containers,
+        });
+        assert_eq!(crate::leftovers::pending(&world.cluster).count(), 0);
+    }
+}
+
+#[test]
 fn a_node_and_its_standby_can_be_removed_once_the_standby_is_off() {
     let mut world = replicated();
     world.ok(down(1));

@@ -251,6 +251,9 @@ pub struct SetEndpoint {
 pub struct NodeRemoval {
     /// The containers that were created through the cluster. They are unmanaged now.
     pub containers: Vec<String>,
+    /// Those of them that were stopped, because their work may continue on another node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stopped: Vec<String>,
     /// The volumes that may have users' data.
     pub volumes: Vec<String>,
     /// Flotilla's own objects that the remaining containers need, each as its type and name: `network shop_default`.
