@@ -10,6 +10,9 @@ services:
   app:
     image: busybox
     command: sleep 600
+    cap_drop: [
+      NET_RAW
+    ]
     stop_signal: SIGKILL
     network_mode: bridge
     deploy:
@@ -23,6 +26,13 @@ const LIST: &str =
 pub(super) fn applied(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let project = Project::new(&cluster, "keys", FILE)?;
+    project.write("more.yaml", "services: {}")?;
+    let included = format!("include: [\"${{MORE:-more.yaml}}\"]{FILE}");
+    project.write("compose.yaml", &included)?;
+    let error = project.run("up -d")?.error_text()?;
+    ensure!(error.contains("compose.yaml, line 1"), "{error}");
+    project.ok("down")?;
+
     for node in [lab.host(2).name(), lab.host(1).name()] {
         project.write("compose.yaml", &FILE.replace("NODE", node))?;
         let output = project.run("up -d")?;

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use flotilla_model::files::{Layout, Project, paths};
-use yaml_rust2::{Yaml, YamlLoader};
 
 use super::drives::{native, portable};
+use super::yaml::{Loader, Node};
 
-const FILE_MAX_BYTES: u64 = 4 << 20;
+/// The size of the largest file that is parsed.
+pub(super) const FILE_MAX_BYTES: usize = 16 << 20;
 
 /// Reads a project's Compose files and its `.env`.
 pub(super) fn layout(project: &Project, is_visible: impl Fn(&str) -> bool) -> Layout {
-    let read = |path: &str| read_text(path, &is_visible);
+    let read = |path: &str| read_text(path, &is_visible).filter(|it| it.len() <= FILE_MAX_BYTES);
     let environment = read(&paths::join(&project.directory, ".env")).unwrap_or_default();
     parse(
         &project.directory,
@@ -25,19 +26,19 @@ pub(super) fn layout(project: &Project, is_visible: impl Fn(&str) -> bool) -> La
     )
 }
 
-/// Returns the text of a regular file.
+/// Returns the text of a regular file. It is incomplete if it is longer than [`FILE_MAX_BYTES`].
 pub(super) fn read_text(path: &str, is_visible: &dyn Fn(&str) -> bool) -> Option<String> {
     // Opening a pipe would block.
     std::fs::metadata(native(path))
         .ok()
         .filter(|it| it.is_file() && path.starts_with('/') && is_visible(path))?;
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     std::fs::File::open(native(path))
         .ok()?
-        .take(FILE_MAX_BYTES)
-        .read_to_string(&mut text)
+        .take(FILE_MAX_BYTES as u64 + 1)
+        .read_to_end(&mut bytes)
         .ok()?;
-    Some(text)
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn parse(
@@ -64,9 +65,9 @@ fn parse(
             ..Layout::default()
         },
     };
+    let mut loader = Loader::default();
     for text in files {
-        let documents = text
-            .and_then(|text| YamlLoader::load_from_str(text.trim_start_matches('\u{feff}')).ok());
+        let documents = text.and_then(|text| loader.load(&text).ok());
         reader.layout.is_complete &= documents.is_some();
         documents
             .iter()
@@ -83,29 +84,23 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn document(&mut self, document: &Yaml) {
-        let section = |name| {
-            get(document, name)
-                .and_then(Yaml::as_hash)
-                .into_iter()
-                .flat_map(|all| all.values())
+    fn document(&mut self, document: &Node) {
+        let section = |name: &str| {
+            let members = document.get(name).map(Node::members);
+            members.unwrap_or_default().into_values()
         };
-        self.layout.is_complete &= get(document, "include").is_none();
+        self.layout.is_complete &= document.get("include").is_none();
         for service in section("services") {
             // A service with profiles may never be created.
-            let is_active = get(service, "profiles").is_none();
-            self.layout.is_complete &= is_active && get(service, "extends").is_none();
-            for volume in get(service, "volumes")
-                .and_then(Yaml::as_vec)
-                .into_iter()
-                .flatten()
-            {
+            let is_active = service.get("profiles").is_none();
+            self.layout.is_complete &= is_active && service.get("extends").is_none();
+            for volume in service.get("volumes").into_iter().flat_map(Node::list) {
                 let writable = self.volume(volume);
                 self.layout.writable.extend(writable.filter(|_| is_active));
             }
         }
         for name in ["secrets", "configs"] {
-            for file in section(name).filter_map(|it| get(it, "file")?.as_str()) {
+            for file in section(name).filter_map(|it| it.get("file")?.text()) {
                 let path = self.interpolate(file).and_then(|file| self.add(&file));
                 self.layout
                     .secrets
@@ -115,8 +110,8 @@ impl Reader<'_> {
     }
 
     /// Adds the source of a bind, and returns it if it is writable.
-    fn volume(&mut self, volume: &Yaml) -> Option<String> {
-        if let Some(text) = volume.as_str() {
+    fn volume(&mut self, volume: &Node) -> Option<String> {
+        if let Some(text) = volume.text() {
             let text = portable(&self.interpolate(text)?);
             let (source, rest) = text
                 .split_once(':')
@@ -125,12 +120,13 @@ impl Reader<'_> {
                 .add(source)
                 .filter(|_| rest.split([':', ',']).all(|option| option != "ro"));
         }
-        get(volume, "type")?
-            .as_str()
-            .filter(|kind| *kind == "bind")?;
-        let source = self.interpolate(get(volume, "source")?.as_str()?)?;
-        self.add(&source)
-            .filter(|_| get(volume, "read_only").is_none_or(|it| it.as_bool() == Some(false)))
+        volume.get("type")?.text().filter(|kind| *kind == "bind")?;
+        let source = self.interpolate(volume.get("source")?.text()?)?;
+        self.add(&source).filter(|_| {
+            volume
+                .get("read_only")
+                .is_none_or(|it| it.text() == Some("false"))
+        })
     }
 
     fn add(&mut self, source: &str) -> Option<String> {
@@ -178,15 +174,6 @@ impl Reader<'_> {
         }
         Some(result)
     }
-}
-
-/// Looks up a key, also in the mappings that `<<` merges in.
-pub(super) fn get<'a>(mapping: &'a Yaml, key: &str) -> Option<&'a Yaml> {
-    let own = |key: &str| mapping.as_hash()?.get(&Yaml::String(key.to_owned()));
-    own(key).or_else(|| match own("<<")? {
-        Yaml::Array(merged) => merged.iter().find_map(|it| get(it, key)),
-        merged => get(merged, key),
-    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! | `challenge` | responds to a manager's requests for files |
 //! | `compose_file` | finds the paths that a project binds |
 //! | `deploy_section` | reads a service's `deploy:` keys |
+//! | `yaml` | parses Compose files |
 //! | `drives` | translates the paths of Windows |
 //! | `edits` | compares a path with what was deployed, and pushes the difference |
 //! | `scan` | lists and hashes a path |
@@ -23,6 +24,7 @@ mod local_reader;
 mod pull;
 mod scan;
 pub(crate) mod upload;
+mod yaml;
 
 pub(crate) use command::StoredFiles;
 #[cfg(target_os = "linux")]

@@ -1,6 +1,6 @@
 //! Turns the `deploy:` section of a Compose service into labels of its containers.
 //!
-//! **Invariant**: every key takes effect, or is named in a warning.
+//! **Invariant**: every key takes effect, or is named in a warning or an error.
 
 use std::collections::BTreeMap;
 
@@ -38,36 +38,27 @@ pub fn replaces_labelled(view: &View<'_>, caller: &Caller, name: &str) -> bool {
     mark.is_some_and(|mark| values::is_keyword(&mark, "apply"))
 }
 
-/// Applies a section, which may be unknown, to a container whose own labels `own` looks up. Fails if the section `is_needed`
-/// but cannot be applied, because the service would lose its routes or constraints.
+/// Applies a section, which may be unknown, to a container whose own labels `own` looks up. Fails if the section cannot be
+/// applied, or is unknown and `is_needed`, because the service would lose its routes or constraints.
 pub fn apply(
     keys: Option<&DeployKeys>,
     is_needed: bool,
     own: impl Fn(&str) -> Option<String>,
 ) -> Result<Applied, ApiError> {
     let label = labels::DEPLOY_KEYS;
-    let mut applied = Applied::default();
     if own(label).is_some_and(|choice| values::is_keyword(&choice, "ignore")) {
-        return Ok(applied);
+        return Ok(Applied::default());
     }
     let why = match keys.map(|keys| (keys, obstacle(keys))) {
         Some((keys, None)) => return Ok(to_labels(keys, own)),
         Some((_, Some(why))) => why,
-        None => "the cluster cannot read this client's Compose files".to_owned(),
+        None if is_needed => "the cluster cannot read this client's Compose files".to_owned(),
+        None => return Ok(Applied::default()),
     };
-    if is_needed {
-        return Err(ApiError::conflict(format!(
-            "the service would lose the labels, constraints and update order in its deploy section, because {why}; \
-             to deploy without them, add the label {label}=ignore"
-        )));
-    }
-    if keys.is_some() {
-        applied.ignore(
-            "the deploy section, except for replicas, resources and restart_policy,",
-            &why,
-        );
-    }
-    Ok(applied)
+    Err(ApiError::conflict(format!(
+        "the service would lose the labels, constraints and update order in its deploy section: {why}; \
+         to deploy without them, add the label {label}=ignore"
+    )))
 }
 
 /// Returns why none of the keys can be applied. A part of them could publish a service without its authentication.
@@ -231,11 +222,23 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_effect_gets_a_warning() {
+    fn a_section_that_cannot_be_applied_is_an_error() {
         for (keys, expected) in [
             (json!({"labels": {"a": "${A}", "b": "1"}}), "only Compose"),
             (json!({"labels": {"$A": "1"}}), "only Compose"),
             (json!({"constraints": ["a==$$$A"]}), "only Compose"),
+            (json!({"doubt": "a.yml, line 2"}), "a.yml, line 2"),
+        ] {
+            let keys: DeployKeys = serde_json::from_value(keys).unwrap();
+            let error = apply(Some(&keys), false, |_| None).unwrap_err();
+            assert!(error.message.contains(expected), "{error:?}");
+            assert!(apply(Some(&keys), true, |_| Some("ignore".to_owned())).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_key_without_effect_gets_a_warning() {
+        for (keys, expected) in [
             (json!({"labels": {"own": "2"}}), "has the label own=1"),
             (
                 json!({"labels": {labels::SCALE: "1-2"}}),
@@ -245,10 +248,6 @@ mod tests {
             (
                 json!({"values": {"update_config.failure_action": "rollback"}}),
                 "failure_action",
-            ),
-            (
-                json!({"labels": {"a": "1"}, "doubt": "unreadable"}),
-                "unreadable",
             ),
         ] {
             let applied = applied(&keys, &json!({"own": "1"}));
