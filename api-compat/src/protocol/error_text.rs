@@ -44,8 +44,6 @@ pub enum ErrorText {
     NotPaused,
     /// The container is being removed already.
     RemovalInProgress,
-    /// The container does not start, because it is being removed.
-    MarkedForRemoval,
     /// A mount cannot be used, for any reason.
     InvalidMount,
     /// The source of a bind mount is missing at a create.
@@ -83,7 +81,6 @@ impl ErrorText {
             Self::AlreadyPaused => has("is already paused"),
             Self::NotPaused => has("is not paused"),
             Self::RemovalInProgress => has("is already in progress"),
-            Self::MarkedForRemoval => has("is marked for removal and cannot be started"),
             Self::InvalidMount => has("invalid mount config"),
             Self::MissingBindSource => has("bind source path does not exist"),
             Self::MissingSubpath => has("cannot access path"),
@@ -164,10 +161,6 @@ mod tests {
             (
                 "removal of container 1f is already in progress",
                 &[RemovalInProgress],
-            ),
-            (
-                "container is marked for removal and cannot be started",
-                &[MarkedForRemoval],
             ),
             (
                 "invalid mount config for type \"bind\": stat /a/b: not a directory",

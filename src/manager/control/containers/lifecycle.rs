@@ -132,11 +132,12 @@ impl Containers {
     }
 
     /// Reserves resources again before an exited container starts. Fails if one of its networks was removed or bound to
-    /// another node.
+    /// another node. With `counts_run`, it commits a new run even if the container has its resources.
     pub fn reserve_for_start<'a>(
         &'a self,
         container: &'a Container,
         caller: &'a Caller,
+        counts_run: bool,
     ) -> BoxFuture<'a, Result<Starting, Error>> {
         Box::pin(async move {
             let Some(request) = container.request else {
@@ -185,7 +186,8 @@ impl Containers {
             if let Some(host) = self.core.fleet.host(&container.host.id) {
                 host.ready()?;
             }
-            self.reacquire_if_exited(container, request, caller).await?;
+            self.reacquire_if_exited(container, request, caller, counts_run)
+                .await?;
             Ok(starting)
         })
     }
@@ -283,6 +285,7 @@ impl Containers {
         container: &Container,
         request: RequestId,
         caller: &Caller,
+        counts_run: bool,
     ) -> Result<(), Error> {
         let ended = matches!(container.state, RunState::Exited | RunState::Dead);
         let claims = |placement: &Placement| {
@@ -293,7 +296,7 @@ impl Containers {
             .core
             .cluster()
             .placement(request)
-            .is_none_or(|one| claims(one))
+            .is_none_or(|one| claims(one) && !counts_run)
         {
             return Ok(());
         }

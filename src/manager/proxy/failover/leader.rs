@@ -5,6 +5,7 @@
 //!
 //! **Invariant**: clients read their own writes on any manager.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,13 +26,15 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
 use crate::docker::build::builders;
+use crate::docker::containers::signals::is_sigkill;
 use crate::docker::containers::waiting::renew_ticket;
 use crate::failover::attempt::{Attempt, is_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;
-use crate::failover::operations::{Effect, depends_on_tags, effect};
+use crate::failover::operations::{Effect, depends_on_tags, effect, is_start, is_unrepeatable};
 use crate::failover::peer_api::CONTAINERS_PATH;
 use crate::failover::precondition::Precondition;
+use crate::failover::starts::Baseline;
 use crate::forward::exchange::{Exchange, Peer, read_body};
 use crate::forward::reply::{self, Outcome};
 use crate::{Proxy, access, admin};
@@ -57,6 +60,15 @@ pub(crate) enum Outdated {
     Manager(#[from] flotilla_control::Error),
 }
 
+/// Why a forwarded request got no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Unanswered {
+    /// It has not reached the leader.
+    NotSent,
+    /// The leader may have executed it, or may still do so.
+    Lost,
+}
+
 /// Reads a request's attempt from its headers.
 pub(crate) fn attempt(headers: &HeaderMap, peer: &Peer) -> Attempt {
     Attempt::of(headers, peer, new_request())
@@ -78,8 +90,12 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let mut reuse = ReuseGuard::default();
     let mut before = Precondition::default();
     let mut leader_wait = LeaderWait::default();
+    let mut baseline = Baseline::default();
+    // Whether an attempt has reached a leader, and whether the response to one was lost.
+    let mut has_arrived = false;
+    let mut is_lost = false;
     loop {
-        let attempt = before.by_id(exchange.with_body(body.clone()));
+        let mut attempt = before.by_id(exchange.with_body(body.clone()));
         let operation = attempt.route.operation;
         before.capture(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
@@ -100,6 +116,14 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             before.wait_for_stop(proxy, operation, timeout).await?;
             continue;
         }
+        if is_start(operation) {
+            if !has_arrived {
+                let container = changed_container(proxy, &exchange).map(|(_, it)| it);
+                baseline = Baseline::of(proxy, container.as_deref(), leader != Leader::Me);
+            }
+            baseline.put(attempt.request.headers_mut(), !is_lost);
+            attempt.attempt.is_repeated = has_arrived;
+        }
         let outcome = match leader {
             _ if before.is_name_reused(proxy, &exchange) => {
                 let message = format!("No such container: {}", exchange.name());
@@ -113,7 +137,7 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 let changed = changed_container(proxy, &exchange);
                 let pending_effect = PendingEffect::before(proxy, operation, changed).await;
                 let unbound = unbound_container(proxy, &exchange);
-                let reply = forward_to_leader(
+                let reply = send_to_leader(
                     proxy,
                     member,
                     attempt.request,
@@ -121,7 +145,8 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                     attempt.attempt,
                 );
                 let reply = reply.await;
-                if let Some(reply) = &reply {
+                is_lost |= matches!(reply, Err(Unanswered::Lost));
+                if let Ok(reply) = &reply {
                     pending_effect.after(proxy, reply).await;
                     if let Some(container) = unbound
                         && reply.status() == StatusCode::NOT_FOUND
@@ -130,10 +155,11 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                         continue;
                     }
                 }
-                reply.map(|reply| Ok(reply.map(full)))
+                reply.ok().map(|reply| Ok(reply.map(full)))
             }
             Leader::Nobody => None,
         };
+        has_arrived |= is_lost || outcome.is_some();
         match outcome {
             Some(outcome) if !is_not_leader(&outcome) => {
                 return match exchange.attempt.is_repeated {
@@ -144,11 +170,26 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             _ => {
                 // A former leader may have begun the change even if it responded that it is not the leader.
                 exchange.attempt.is_repeated |= leader != Leader::Nobody;
+                // A leader that responds so has sent no signal.
+                if (has_arrived && is_unrepeatable(operation)) || (is_lost && is_signal(&exchange))
+                {
+                    return Err(ApiError::unavailable(
+                        "the leader changed during this request, which may have taken effect; it was not retried, so that it does not run twice: check its result before you try again",
+                    ));
+                }
                 leader_wait.wait(leader).await?;
                 renew_ticket(&mut exchange)?;
             }
         }
     }
+}
+
+/// Returns true for a kill with a signal that the container may survive, and so could receive twice.
+fn is_signal(exchange: &Exchange) -> bool {
+    exchange.route.operation == Operation::ContainerKill
+        && exchange
+            .query()
+            .is_ok_and(|query| !is_sigkill(query.text("signal")))
 }
 
 /// Returns the container that a request changes, if this manager lists it and the caller may see it.
@@ -287,30 +328,51 @@ fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {
 async fn forward_to_leader(
     proxy: &Proxy,
     leader: ManagerId,
-    mut request: Request<Body>,
+    request: Request<Body>,
     peer: &Peer,
     attempt: Attempt,
 ) -> Option<Response<Bytes>> {
+    let reply = send_to_leader(proxy, leader, request, peer, attempt);
+    reply.await.ok()
+}
+
+/// Like [`forward_to_leader`], but reports whether a request without a response may have arrived.
+async fn send_to_leader(
+    proxy: &Proxy,
+    leader: ManagerId,
+    mut request: Request<Body>,
+    peer: &Peer,
+    attempt: Attempt,
+) -> Result<Response<Bytes>, Unanswered> {
     attempt.put(request.headers_mut(), &peer.caller);
-    let target = request.uri().path_and_query()?.to_string();
+    let target = request.uri().path_and_query();
+    let target = target.ok_or(Unanswered::NotSent)?.to_string();
     let manager = &proxy.manager;
     let reply = async {
         let reply = manager.core.send_to_manager(leader, &target, request).await;
         let reply: Response<Incoming> = reply
             .inspect_err(|error| tracing::debug!(%error, "the leader did not respond"))
-            .ok()?;
+            .map_err(|error| match error {
+                flotilla_engine::Error::Unreachable { source, .. }
+                    if source.kind() == ErrorKind::ConnectionRefused =>
+                {
+                    Unanswered::NotSent
+                }
+                _ => Unanswered::Lost,
+            })?;
         let (mut parts, body) = reply.into_parts();
         let body = Limited::new(body, proxy.settings.max_body).collect().await;
         reply::strip_hop_by_hop(&mut parts.headers);
-        Some(Response::from_parts(parts, body.ok()?.to_bytes()))
+        let body = body.map_err(|_| Unanswered::Lost)?;
+        Ok::<_, Unanswered>(Response::from_parts(parts, body.to_bytes()))
     };
     let reply = tokio::select! {
         biased;
         reply = reply => reply?,
-        () = manager.core.until_leader_changes(Leader::Other(leader)) => return None,
+        () = manager.core.until_leader_changes(Leader::Other(leader)) => return Err(Unanswered::Lost),
     };
     manager.core.catch_up_with(&reply).await;
-    Some(reply)
+    Ok(reply)
 }
 
 /// The effect that this manager must observe before responding, so that its client reads its own write.

@@ -7,4 +7,5 @@ pub(crate) mod name_reuse;
 pub(crate) mod operations;
 pub(crate) mod peer_api;
 pub(crate) mod precondition;
+pub(crate) mod starts;
 pub(crate) mod verdict;

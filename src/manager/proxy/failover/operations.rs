@@ -42,6 +42,21 @@ pub(crate) fn is_start_or_stop(operation: Operation) -> bool {
     )
 }
 
+/// Returns true if the operation starts a container.
+pub(crate) fn is_start(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(operation, O::ContainerStart | O::ContainerRestart)
+}
+
+/// Returns true if a second run would have an effect of its own, and nothing shows whether there was a first one.
+pub(crate) fn is_unrepeatable(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::Commit | O::ContainerPrune | O::NetworkPrune | O::VolumePrune
+    )
+}
+
 /// The effect of an operation on a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {

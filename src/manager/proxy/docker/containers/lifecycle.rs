@@ -12,7 +12,6 @@ use api_compat::containers::restart_policy;
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use api_compat::protocol::error_text::ErrorText;
 use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
@@ -33,6 +32,7 @@ use super::wait::End;
 use super::{deploys, forward_to};
 use crate::Proxy;
 use crate::docker::volumes::on_lost_node;
+use crate::failover::starts::{Baseline, Earlier, SEND_TIMEOUT, earlier_effect};
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
@@ -186,6 +186,28 @@ async fn start(
     let containers = &proxy.manager.containers;
     let changing = containers.changing(&container).map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
+    let is_repeated = exchange.attempt.is_repeated;
+    let mut earlier = Ok(Earlier::NoEffect);
+    if is_repeated {
+        let operation = exchange.route.operation;
+        let before = Baseline::read(exchange.headers());
+        earlier = Box::pin(earlier_effect(proxy, operation, before, &host, &container)).await;
+        if !matches!(earlier, Ok(Earlier::NoEffect)) {
+            // This leader may not have seen the start.
+            host.change(container.id).await.finish(None).await;
+        }
+    }
+    let has_started = match earlier {
+        Ok(Earlier::NoEffect) => false,
+        Ok(Earlier::Running) => true,
+        Ok(Earlier::Exited) | Err(_) => {
+            containers.finish_change(changing).await;
+            return earlier.map(|_| reply::status(StatusCode::NO_CONTENT));
+        }
+    };
+    // The next leader can then tell whether this attempt may have reached the engine.
+    let counts_run = exchange.peer.is_manager() || is_repeated;
+    let send_by = clock::deadline(SEND_TIMEOUT);
     let reserved = async {
         let placement = container
             .request
@@ -198,7 +220,9 @@ async fn start(
                     .await?;
             }
         }
-        containers.reserve_for_start(&container, &caller).await
+        containers
+            .reserve_for_start(&container, &caller, counts_run)
+            .await
     };
     let reserved = reserved.await;
     let outcome = match reserved {
@@ -212,16 +236,30 @@ async fn start(
                 let ports = &placement.ports;
                 containers.release_ports(host.info.id, ports).await;
             }
-            let is_repeated = exchange.attempt.is_repeated;
             let exchange = without_cancellation(exchange);
             let on = Arc::clone(&host);
             let starting = Arc::clone(&container);
-            let started = finish(proxy, exchange, on, starting, Some(last)).await;
-            match started {
-                // An earlier leader started it. It has exited and is being removed because of `--rm`.
-                Err(error) if is_repeated && ErrorText::MarkedForRemoval.is_in(&error.message) => {
+            let started = match has_started {
+                // It could exit before a second start arrives, and would then run again.
+                true => {
+                    proxy.entry.follows(&container).await;
                     Ok(reply::status(StatusCode::NO_CONTENT))
                 }
+                false => {
+                    let sending = async {
+                        // The next leader waits only so long for this start, and then sends its own.
+                        if counts_run && clock::instant() > send_by {
+                            containers
+                                .confirm_term(&changing)
+                                .await
+                                .map_err(from_manager)?;
+                        }
+                        finish(proxy, exchange, on, starting, Some(last)).await
+                    };
+                    sending.await
+                }
+            };
+            match started {
                 Err(error) => {
                     // After these errors the start may still succeed, on the engine or in a retry on the next leader.
                     let is_undecided = matches!(

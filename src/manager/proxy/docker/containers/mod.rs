@@ -11,7 +11,7 @@ mod list_item;
 pub(crate) mod lookup;
 mod port_errors;
 mod prune;
-mod signals;
+pub(crate) mod signals;
 mod status;
 mod unlink;
 mod wait;

@@ -21,7 +21,7 @@ fn is_notification(signal: &str) -> bool {
 }
 
 /// Returns true for `SIGKILL`, which is also the default.
-pub(super) fn is_sigkill(signal: &str) -> bool {
+pub(crate) fn is_sigkill(signal: &str) -> bool {
     let name = signal.to_ascii_uppercase();
     matches!(name.as_str(), "" | "KILL" | "SIGKILL" | "9")
 }
