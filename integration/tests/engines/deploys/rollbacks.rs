@@ -190,18 +190,20 @@ services:
     )
 }
 
-/// After the reboot, the exit of `seed` looks like one that the engine's shutdown has caused.
+/// `seed` outlasts its deploy. After the reboot, its exit looks like one that the engine's shutdown has caused.
 fn job_before_reboot(lab: &Lab) -> Result<()> {
     let mut cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
     let deploy = |cluster: &Cluster, version: &str, services: &str| {
         let file = format!(
-            "services: {{web: {{{IDLE}, environment: [VERSION={version}]}}, seed: {{image: busybox, command: echo {version}}}}}"
+            "services: {{web: {{{IDLE}, environment: [VERSION={version}]}}, seed: {{image: busybox, command: sh -c 'echo {version}; sleep 5'}}}}"
         );
         Project::new(cluster, "shop", &file)?.ok(&format!("up -d {services}"))
     };
     deploy(&cluster, "v1", "web seed")?;
-    cluster.assert_output("wait shop-seed-1", "0")?;
     ensure!(history(&cluster)?.len() == 1, "the deploy has no revision");
+    cluster.assert_output("wait shop-seed-1", "0")?;
+    // The manager has to record the exit by itself. A request that could show this would also cause it.
+    std::thread::sleep(std::time::Duration::from_secs(6));
     cluster.manager.stop()?;
     lab.host(0).stop_engine()?;
     lab.host(0).start_engine()?;

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use flotilla_model::Caller;
 use flotilla_model::files::Hasher;
 use flotilla_model::inventory::Container;
 use flotilla_model::revision::{Author, ProjectKey, Revision};
+use flotilla_model::{Caller, RequestId};
 use flotilla_planner::revisions::compose::{self, Replica, SpecParts};
 use flotilla_planner::revisions::{self, Contents, SavedService, SavedSpecs, Settled, stack};
 use flotilla_planner::view::is_anonymous;
@@ -50,7 +50,11 @@ enum Removals {
 }
 
 /// The background task that records the projects that clients have changed.
-pub(super) struct Recording<'a>(&'a Projects);
+pub(super) struct Recording<'a> {
+    projects: &'a Projects,
+    /// The result of [`compose::ended_runs`] for all projects, in the last pass.
+    ended: BTreeSet<(RequestId, u32)>,
+}
 
 impl<'a> Recording<'a> {
     /// Begins with all projects, because the last leader may not have recorded them.
@@ -63,7 +67,26 @@ impl<'a> Recording<'a> {
         {
             projects.mark(project, Author::default(), None);
         }
-        Self(projects)
+        Self {
+            projects,
+            ended: BTreeSet::new(),
+        }
+    }
+
+    /// Marks the projects in which a job may have completed. After a reboot, its exit would look like that of a shutdown.
+    fn mark_new_exits(&mut self) {
+        let cluster = self.projects.core.cluster();
+        let before = std::mem::take(&mut self.ended);
+        for (project, _) in cluster.histories().filter(|(project, _)| !project.is_stack) {
+            let Some(latest) = cluster.revisions(project).last() else {
+                continue;
+            };
+            let ended = compose::ended_runs(&cluster, latest);
+            if !ended.is_subset(&before) && !self.projects.unrecorded.lock().contains_key(project) {
+                self.projects.mark(project, Author::default(), None);
+            }
+            self.ended.extend(ended);
+        }
     }
 }
 
@@ -76,7 +99,8 @@ impl Periodic for Recording<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Error> {
-        let projects = self.0;
+        self.mark_new_exits();
+        let projects = self.projects;
         let now = clock::instant();
         let mut outcome = Ok(());
         projects
@@ -236,6 +260,15 @@ impl Projects {
         let services = self.core.view(|view| {
             compose::completed(view, &compose::replicas(view, project), &latest.completed)
         });
+        self.set_completed(project, latest, services).await
+    }
+
+    async fn set_completed(
+        &self,
+        project: &ProjectKey,
+        latest: &Revision,
+        services: BTreeSet<String>,
+    ) -> Result<(), Error> {
         if services != latest.completed {
             let step = HistoryStep::Complete(project.clone(), latest.number, services);
             self.core.commit(Command::StepHistory { step }).await?;
@@ -270,8 +303,12 @@ impl Projects {
                     return Ok(false);
                 }
                 if removals == Removals::Postpone
-                    && latest.is_some_and(|latest| !revisions::adds_to(latest, &contents.specs))
+                    && let Some(latest) = latest
+                    && !revisions::adds_to(latest, &contents.specs)
                 {
+                    // The remaining services are those of that revision, and a removed job stays a job.
+                    let services = &latest.completed | &contents.completed;
+                    self.set_completed(project, latest, services).await?;
                     return Ok(false);
                 }
                 let author = noted

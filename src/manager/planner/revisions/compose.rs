@@ -12,7 +12,8 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::files::{FileMount, Hasher};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::revision::{ProjectKey, Revision, ServiceVersion};
-use flotilla_model::{ContainerId, Digest, Placement, TeamName};
+use flotilla_model::{ContainerId, Digest, Placement, RequestId, TeamName};
+use flotilla_state::Cluster;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -87,6 +88,20 @@ pub fn completed(
     let stopped = services_where(replicas, |replica| !replica.container.state.is_up());
     names.extend(known.intersection(&stopped).cloned());
     names
+}
+
+/// Returns the placements and runs of a revision's containers that have ended, and may be jobs that it does not list as completed.
+/// It reads no labels, so it is cheap enough to be polled.
+pub fn ended_runs(cluster: &Cluster, latest: &Revision) -> BTreeSet<(RequestId, u32)> {
+    latest
+        .services
+        .iter()
+        .filter(|(name, _)| !latest.completed.contains(*name))
+        .flat_map(|(_, service)| &service.containers)
+        .filter_map(|name| cluster.placement_named(name))
+        .filter(|placement| !placement.holds_resources && !placement.if_lost.restarts)
+        .map(|placement| (placement.request, placement.run))
+        .collect()
 }
 
 /// Returns the completed services of a revision that still have its containers.
