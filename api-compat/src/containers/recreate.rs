@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use crate::extensions::labels;
+use crate::extensions::original_request::Requested;
 use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::{Malformed, View};
 
@@ -74,7 +75,13 @@ pub fn create_body(inspect: &[u8], hostname: &str) -> Result<Vec<u8>, Malformed>
         // Otherwise the new container would inherit the image's entrypoint.
         edit.set(&["Entrypoint"], r#"[""]"#);
     }
-    let host = host.map_or(Ok(b"{}".to_vec()), |host| host_config(root, host))?;
+    let mut host = host.map_or(Ok(b"{}".to_vec()), |host| host_config(root, host))?;
+    // The devices that the cluster chose are those of this node.
+    if let Some(requests) = Requested::device_requests(root) {
+        let mut original = Edit::new(&host)?;
+        original.set(&["DeviceRequests"], &requests);
+        host = original.finish();
+    }
     edit.set(&["HostConfig"], &String::from_utf8_lossy(&host));
     edit.set(&["NetworkingConfig"], &networking(root));
     Ok(edit.finish())

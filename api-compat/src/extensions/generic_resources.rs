@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::extensions::values;
+use crate::json::edit::Edit;
 use crate::json::view::View;
 use crate::protocol::error::ApiError;
 
@@ -27,6 +28,8 @@ pub const GPU: &str = "gpu";
 const CDI: &str = "cdi";
 /// The keyword that requests a node's entire capacity.
 const ALL: &str = "all";
+/// At most this many devices are listed for a request that has only a count.
+const MAX_LISTED: usize = 64;
 
 /// The amount of a resource that a container requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -58,7 +61,11 @@ impl Amount {
 
 /// The amounts that a container requests, by resource name. Resources that it does not request are missing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct GenericRequests(BTreeMap<String, Amount>);
+pub struct GenericRequests {
+    amounts: BTreeMap<String, Amount>,
+    /// See [`Self::gpus`].
+    gpus: Box<[String]>,
+}
 
 impl GenericRequests {
     /// Reads a create request. Labels override `HostConfig`. Fails if a label's amount is invalid.
@@ -98,6 +105,7 @@ impl GenericRequests {
     /// Parses `HostConfig.DeviceRequests`. Ignores requests that are neither for GPUs nor for named devices.
     fn from_device_requests(host: View<'_>) -> Self {
         let mut requested = Self::default();
+        let mut gpus = Vec::new();
         let requests = host.get_folded("DeviceRequests");
         for request in requests.iter().flat_map(View::elements) {
             let ids = request.get_folded("DeviceIDs");
@@ -108,18 +116,43 @@ impl GenericRequests {
                 for (name, amount) in ids.iter().filter_map(|id| parse_cdi(id)) {
                     requested.add(name, amount);
                 }
+                let devices = ids.iter().filter_map(|id| id.split_once("/gpu="));
+                gpus.extend(devices.map(|(_, device)| device.to_owned()));
             } else if is_for_gpus(request) {
                 let count = request.get_folded("Count").and_then(|count| count.i64());
                 requested.add(GPU, device_amount(ids.len(), count.unwrap_or_default()));
+                gpus.extend(ids.into_iter().map(Cow::into_owned));
+                let first = 0..gpu_count(request).min(MAX_LISTED);
+                gpus.extend(first.map(|index| index.to_string()));
             }
         }
+        requested.gpus = gpus.into();
         requested
+    }
+
+    /// Returns the IDs of the GPUs that the engine gives the container: for a count, the first ones. Returns none if the
+    /// container reserves no GPU, and so shares them.
+    pub fn gpus(&self) -> &[String] {
+        match self.has(GPU) {
+            true => &self.gpus[..],
+            false => &[],
+        }
+    }
+
+    /// Takes the IDs of the GPUs from an edited create body.
+    pub fn read_gpus(&mut self, body: &[u8]) {
+        if let Some(host) = View::parse(body)
+            .ok()
+            .and_then(|it| it.get_folded("HostConfig"))
+        {
+            self.gpus = Self::from_device_requests(host).gpus;
+        }
     }
 
     /// Adds to the requested amount of a resource.
     pub fn add(&mut self, name: &str, amount: Amount) {
         let sum = self
-            .0
+            .amounts
             .get(name)
             .map_or(amount, |previous| previous.plus(amount));
         self.set(name, sum);
@@ -127,36 +160,74 @@ impl GenericRequests {
 
     fn set(&mut self, name: &str, amount: Amount) {
         if amount == Amount::Count(0) {
-            self.0.remove(name);
+            self.amounts.remove(name);
         } else {
-            self.0.insert(name.to_owned(), amount);
+            self.amounts.insert(name.to_owned(), amount);
         }
     }
 
     /// Returns true if the container requests this resource.
     pub fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.amounts.contains_key(name)
     }
 
     /// Keeps only the resources whose name satisfies the predicate.
     pub fn retain(&mut self, predicate: impl Fn(&str) -> bool) {
-        self.0.retain(|name, _| predicate(name));
+        self.amounts.retain(|name, _| predicate(name));
     }
 
     /// Iterates over the names and amounts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Amount)> {
-        self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
+        self.amounts
+            .iter()
+            .map(|(name, amount)| (name.as_str(), *amount))
     }
 
     /// Returns true if nothing is requested.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.amounts.is_empty()
     }
 }
 
 /// Returns the resource's name in a label, or `None` for other labels.
 pub fn resource(label: &str) -> Option<&str> {
     label.strip_prefix(PREFIX).filter(|name| !name.is_empty())
+}
+
+/// Returns the number of GPUs that a create body requests without naming them.
+pub fn counted_gpus(body: &[u8]) -> usize {
+    let requests = View::parse(body).ok().into_iter().flat_map(device_requests);
+    requests.map(gpu_count).fold(0, usize::saturating_add)
+}
+
+/// Returns a create body that names these devices instead of a number of GPUs. `None` if there are too few.
+pub fn with_gpu_ids(body: &[u8], mut ids: &[String]) -> Option<Vec<u8>> {
+    let mut edit = Edit::new(body).ok()?;
+    for request in device_requests(edit.root()) {
+        let (own, rest) = ids.split_at_checked(gpu_count(request))?;
+        if !own.is_empty() {
+            edit.put(request, "Count", "0");
+            edit.put(request, "DeviceIDs", &serde_json::to_string(own).ok()?);
+        }
+        ids = rest;
+    }
+    Some(edit.finish())
+}
+
+fn device_requests(body: View<'_>) -> Vec<View<'_>> {
+    let host = body.get_folded("HostConfig");
+    let requests = host.and_then(|host| host.get_folded("DeviceRequests"));
+    requests.iter().flat_map(View::elements).collect()
+}
+
+/// Returns the number of GPUs in a device request that names none, or else 0.
+fn gpu_count(request: View<'_>) -> usize {
+    let ids = request.get_folded("DeviceIDs");
+    if !is_for_gpus(request) || ids.is_some_and(|ids| ids.elements().next().is_some()) {
+        return 0;
+    }
+    let count = request.get_folded("Count").and_then(|count| count.i64());
+    usize::try_from(count.unwrap_or_default()).unwrap_or(0)
 }
 
 /// Returns true if one of the alternative sets of capabilities contains GPUs.
@@ -209,6 +280,20 @@ pub fn advertised(info: View<'_>) -> BTreeMap<String, u32> {
         }
     }
     advertised
+}
+
+/// Returns the names of the GPUs that an engine reports in its `/info`.
+pub fn advertised_gpus(info: &[u8]) -> Vec<String> {
+    let resources = View::parse(info)
+        .ok()
+        .and_then(|it| it.get("GenericResources"));
+    resources
+        .iter()
+        .flat_map(View::elements)
+        .filter_map(|resource| resource.get("NamedResourceSpec"))
+        .filter(|spec| spec.text_of("Kind") == GPU)
+        .map(|spec| spec.text_of("Value").into_owned())
+        .collect()
 }
 
 /// Returns the resources that a node's labels declare. Non-numeric values are ignored.
@@ -289,6 +374,31 @@ mod tests {
             &[],
             "card all, gpu 2",
         );
+    }
+
+    #[test]
+    fn a_count_of_gpus_becomes_device_ids() {
+        let ids = ["2".to_owned(), "3".to_owned()];
+        let gpus = |body: &[u8]| {
+            let body = View::parse(body).expect("JSON");
+            GenericRequests::of_inspect(body).gpus().join(",")
+        };
+        for (request, count, before, after) in [
+            (r#""Count":2,"DeviceIDs":null"#, 2, "0,1", Some("2,3")),
+            (r#""count":1"#, 1, "0", Some("2")),
+            (r#""Count":3"#, 3, "0,1,2", None),
+            (r#""Count":-1"#, 0, "", Some("")),
+            (r#""DeviceIDs":["1"]"#, 0, "1", Some("1")),
+        ] {
+            let body = format!(
+                r#"{{"HostConfig":{{"DeviceRequests":[{{{request},"Capabilities":[["gpu"]]}}]}}}}"#
+            );
+            let body = body.as_bytes();
+            assert_eq!(counted_gpus(body), count, "{request}");
+            assert_eq!(gpus(body), before, "{request}");
+            let edited = with_gpu_ids(body, &ids).map(|edited| gpus(&edited));
+            assert_eq!(edited.as_deref(), after, "{request}");
+        }
     }
 
     #[test]

@@ -42,6 +42,8 @@ pub struct Requested {
     /// The options that were added to `LogConfig`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     log_options: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    device_requests: Option<serde_json::Value>,
 }
 
 /// A port binding, in the form that an engine returns.
@@ -101,6 +103,9 @@ impl Requested {
         if let Some((containers, _)) = changed(before, after, "VolumesFrom") {
             self.volumes_from = Some(strings(containers));
         }
+        if let Some((Some(requests), _)) = changed(before, after, "DeviceRequests") {
+            self.device_requests = serde_json::from_str(requests.as_json()).ok();
+        }
         if let Some((Some(before), Some(after))) = changed(before, after, "Mounts") {
             for (index, (before, after)) in before.elements().zip(after.elements()).enumerate() {
                 if let Some((source, _)) = changed(before, after, "Source") {
@@ -113,11 +118,7 @@ impl Requested {
     /// Puts the original values back into an inspect response.
     pub(crate) fn restore(edit: &mut Edit<'_>) {
         let root = edit.root();
-        let all = root.at(&["Config", "Labels"]);
-        let id = all.and_then(|all| all.get(labels::ID)?.str());
-        let belongs_to_container =
-            |record: &Self| id.is_some() && record.id.as_deref() == id.as_deref();
-        let Some(record) = Self::in_labels(all).filter(belongs_to_container) else {
+        let Some(record) = Self::of_inspect(root) else {
             return;
         };
         if !record.env.is_empty() {
@@ -139,6 +140,9 @@ impl Requested {
         if let Some(containers) = &record.volumes_from {
             edit.set(&["HostConfig", "VolumesFrom"], &json(containers));
         }
+        if let Some(requests) = &record.device_requests {
+            edit.set(&["HostConfig", "DeviceRequests"], &json(requests));
+        }
         let options = root.at(&["HostConfig", "LogConfig", "Config"]);
         if let Some(options) = options.filter(|it| it.is_object() && !record.log_options.is_empty())
         {
@@ -157,6 +161,20 @@ impl Requested {
                 edit.replace(source, quote(original));
             }
         }
+    }
+
+    /// Returns the client's `DeviceRequests` as JSON, if the cluster has chosen the inspected container's devices.
+    pub(crate) fn device_requests(inspect: View<'_>) -> Option<String> {
+        Self::of_inspect(inspect)?
+            .device_requests
+            .as_ref()
+            .map(json)
+    }
+
+    fn of_inspect(root: View<'_>) -> Option<Self> {
+        let all = root.at(&["Config", "Labels"]);
+        let id = all?.get(labels::ID)?.str()?;
+        Self::in_labels(all).filter(|record| record.id.as_deref() == Some(&*id))
     }
 
     fn in_labels(all: Option<View<'_>>) -> Option<Self> {

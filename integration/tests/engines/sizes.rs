@@ -279,6 +279,14 @@ fn gpus(lab: &Lab) -> Result<()> {
     cluster.ok("rm g1")?;
     cluster.ok("create --name=g5 --gpus 2 busybox true")?;
     ensure!(cluster.node_of("g5")? == "host2");
+    // g3 has the first device. Only the engine shows which ones were chosen.
+    let format = "{{(index .HostConfig.DeviceRequests 0).DeviceIDs}}";
+    let chosen = lab.host(1).docker(&["inspect", "-f", format, "g5"])?;
+    contains(&chosen, "[UUID2 UUID3]")?;
+    cluster.assert_output(
+        "inspect -f '{{(index .HostConfig.DeviceRequests 0).Count}}' g5",
+        "2",
+    )?;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Generic resources: countable node resources other than CPU and memory, such as GPUs.
 //!
-//! Only amounts are tracked, not individual devices: engines assign the same device to any number of containers.
+//! Only amounts are reserved. The devices of a container with GPUs are chosen when it is created on its node.
 //!
 //! **Invariant**: reserving an amount and releasing it restores the previous state.
 

@@ -424,6 +424,15 @@ impl Containers {
                 *body = scoped.into();
             }
         }
+        let mut generic = input.wanted.generic.clone();
+        let _gpus = match call.body.as_mut().filter(|_| !generic.gpus().is_empty()) {
+            Some(body) => {
+                let guard = Box::pin(self.assign_gpus(host.info.id, request, body)).await?;
+                generic.read_gpus(body);
+                Some(guard)
+            }
+            None => None,
+        };
         let creation = host.creation(request).await;
         let reply = tokio::time::timeout(CREATE_TIMEOUT, host.call(call)).await;
         // The engine may still create the container, so this is not an error that leads to another node.
@@ -440,7 +449,7 @@ impl Containers {
                 container,
                 Details {
                     claim: self.core.view(|view| view.claim(input.wanted)),
-                    generic: input.wanted.generic.clone(),
+                    generic,
                     exposed: choice.exposed(),
                     needs: self.core.view(|view| stored_needs(view, input)),
                     dns: dns.map(Arc::new),

@@ -186,6 +186,7 @@ impl Containers {
             if let Some(host) = self.core.fleet.host(&container.host.id) {
                 host.ready()?;
             }
+            let _gpus = self.check_gpus_free(container).await?;
             self.reacquire_if_exited(container, request, caller, counts_run)
                 .await?;
             Ok(starting)

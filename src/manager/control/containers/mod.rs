@@ -7,6 +7,7 @@ pub(crate) mod create;
 mod create_attempts;
 pub(crate) mod create_spec;
 pub(crate) mod engine_create;
+mod gpus;
 mod lifecycle;
 pub(crate) mod links;
 pub(crate) mod name_conflicts;
@@ -27,6 +28,7 @@ mod unhealthy;
 
 use std::sync::Arc;
 
+use flotilla_model::NodeId;
 use flotilla_runtime::KeyedLock;
 
 use crate::{Cleanup, Core, Files, History, Images, LocalIngress, Networks, Nodes, Volumes};
@@ -44,6 +46,8 @@ pub struct Containers {
     pub(crate) files: Arc<Files>,
     /// Serialises creates by project name, then by missing path.
     bind_locks: KeyedLock<String>,
+    /// Serialises the creates and starts of containers with GPUs, by node.
+    gpu_locks: KeyedLock<NodeId>,
     ingress: Arc<dyn LocalIngress>,
 }
 
@@ -70,6 +74,7 @@ impl Containers {
             volumes: Arc::clone(volumes),
             files: Arc::clone(files),
             bind_locks: KeyedLock::default(),
+            gpu_locks: KeyedLock::default(),
             ingress: Arc::clone(ingress),
         })
     }

@@ -19,6 +19,7 @@ pub(crate) mod affinities;
 mod colocation;
 mod explain;
 mod filters;
+pub mod gpus;
 mod headroom;
 mod image_stores;
 mod input;
