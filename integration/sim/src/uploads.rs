@@ -80,7 +80,8 @@ async fn check_written_data_outlives_uploads(client: &Client) {
         .iter()
         .flat_map(|host| host.engine.containers())
         .count();
-    if (stored, volumes.len(), containers) != (2, 2, 1) {
+    // The second container holds the data.
+    if (stored, volumes.len(), containers) != (2, 2, 2) {
         world.steps.record_violation(format!(
             "{stored} stored paths, {containers} containers and {volumes:?} remain"
         ));

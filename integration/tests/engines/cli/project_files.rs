@@ -196,6 +196,15 @@ fn data(lab: &Lab) -> Result<()> {
 
     project.ok("down -v")?;
     cluster.ok("volume prune -af")?;
+    let host = lab.host_named(&node)?;
+    for volume in cluster.ok("volume ls -q")?.lines() {
+        cluster.assert_error(&format!("volume rm -f {volume}"), "flotilla files rm")?;
+        let filter = format!("volume={volume}");
+        wait::until_true("a container that holds the data", FAILOVER_TIMEOUT, || {
+            Ok(!host.ps(&["-aq", "--filter", &filter])?.is_empty())
+        })?;
+        ensure!(host.docker(&["volume", "rm", volume]).is_err());
+    }
     // Without its data, the project would avoid this node.
     cluster.ok(&format!("create -m 64m -e constraint:node=={node} busybox"))?;
     contains(&up(&project)?, "the client's copy is not used")?;

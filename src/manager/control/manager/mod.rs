@@ -30,6 +30,7 @@ use crate::nodes::leftovers::RemovedNodes;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::rescheduling::rebalance::AutoRebalance;
 use crate::rescheduling::volume_moves::collection::HelperCollection;
+use crate::volumes::holders::Holders;
 use crate::{
     Autoscaler, Cleanup, Containers, Core, Deploys, Disks, History, Images, LocalIngress, Networks,
     Nodes, Projects, Protector, Rescheduler, Services, StateSource, Volumes,
@@ -170,6 +171,7 @@ impl Manager {
             () = Arc::clone(&self.files).maintain() => {}
             () = self.protector.maintain(term) => {}
             () = self.projects.maintain(term) => {}
+            () = background.repeat(Holders::new(&self.volumes)) => {}
         }
     }
 

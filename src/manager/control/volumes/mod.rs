@@ -1,6 +1,7 @@
 //! Volumes: creation, removal and garbage collection.
 
 mod deferred_removal;
+pub(crate) mod holders;
 mod missing;
 pub(crate) mod operations;
 mod protected;

@@ -32,7 +32,7 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::Volumes;
+use super::{Volumes, holders};
 use crate::Error;
 use crate::job_error::{JobError, log_if_failed};
 use crate::leader::log::Proposal;
@@ -324,6 +324,8 @@ impl Volumes {
                 // If one is left, its engine refuses the removal.
                 let result = self.cleanup.remove_kept_users(host, name).await;
                 log_if_failed(host, &name, &result);
+                let released = Box::pin(holders::release(host, name)).await;
+                log_if_failed(host, &name, &released.map_err(JobError::from));
                 match host
                     .within(REMOVE_TIMEOUT, host.call(removal.call.clone()))
                     .await

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{StoredKind, StoredPath};
 use flotilla_model::files::{
     Bind, DATA_PREFIX, FileMount, Origin, Project, Storage, Upload, paths,
@@ -123,6 +124,23 @@ pub fn data_for(view: &View<'_>, team: Option<&TeamName>, project: Option<&Proje
     }
     all.sort_by_key(|data| data.origin.project == project.name);
     all
+}
+
+/// Fails if `docker volume rm` would delete a bound path's data on one of these nodes. On a single engine, no Docker command
+/// deletes a bound path.
+pub fn check_volume_removal(view: &View<'_>, name: &str, nodes: &[NodeId]) -> Result<(), ApiError> {
+    if !Storage::of_volume(name).is_some_and(Storage::is_writable) {
+        return Ok(());
+    }
+    let is_affected =
+        |data: &Data| data.volume == name && nodes.iter().any(|it| data.nodes.contains_key(it));
+    match all_data(view).into_iter().find(is_affected) {
+        Some(data) => Err(ApiError::conflict(format!(
+            "remove {name}: volume has the data of the bound path {}: to delete that data for good, run `flotilla files rm {name}`",
+            data.origin.path
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns true if a volume holds something that the managers could not restore.

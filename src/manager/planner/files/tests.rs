@@ -8,7 +8,7 @@ use flotilla_model::files::{
     Bind, Content, Description, Edits, Entry, Hasher, Layout, Manifest, Origin, Project, Report,
     Source, Storage, Totals, Version,
 };
-use flotilla_model::{ClusterId, MissingBind, NodeId, Placement, Resources};
+use flotilla_model::{ClusterId, MissingBind, NodeId, Placement, Resources, VolumeSpec};
 use flotilla_state::Command;
 use flotilla_state::uploads::UploadStep;
 use jiff::Timestamp;
@@ -17,7 +17,7 @@ use serde_json::json;
 use super::placement::{data_pin, project_paths};
 use super::seeding::{Seed, Update};
 use super::sources::{Facts, Survey};
-use super::stored::{Data, Item, may_need};
+use super::stored::{Data, Item, check_volume_removal, may_need};
 use crate::view::testing::{self, World};
 
 /// A create in the project directory `/home/p`.
@@ -383,5 +383,25 @@ fn an_unreadable_create_spec_protects_only_what_its_container_could_mount() {
             expected,
             "{item:?}"
         );
+    }
+}
+
+#[test]
+fn docker_does_not_remove_the_data_of_a_bound_path() {
+    let mut world = World::swarm(&[Resources::ZERO; 2]);
+    let origin = Origin::new("/home/p/data", Some(&project()));
+    let name = origin.data_volume();
+    world.apply(Command::AddVolume {
+        spec: VolumeSpec {
+            labels: Some(origin.labels()),
+            ..VolumeSpec::plain(&name)
+        },
+        on: Some(testing::node(1)),
+        is_created: true,
+    });
+    // Another node can only have a superseded copy.
+    for (volume, on, is_allowed) in [(&*name, 1, false), (&*name, 2, true), ("other", 1, true)] {
+        let outcome = world.view(|view| check_volume_removal(view, volume, &[testing::node(on)]));
+        assert_eq!(outcome.is_ok(), is_allowed, "{volume} on {on}");
     }
 }

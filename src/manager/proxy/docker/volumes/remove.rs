@@ -12,6 +12,7 @@ use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
 use flotilla_model::{Caller, TeamName, VolumeSpec};
+use flotilla_planner::files::stored;
 use flotilla_planner::protection::whereabouts;
 use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
 use flotilla_planner::requests::volumes::prune_rules::{
@@ -40,6 +41,9 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     whereabouts::check_removal(&found)
         .map_err(|why| ApiError::conflict(format!("remove {reference}: {why}")))?;
+    proxy
+        .manager
+        .view(|view| stored::check_volume_removal(view, &found.name, &found.node_ids()))?;
     let hosts = match proxy.fleet.only().filter(|_| found.is_missing()) {
         Some(host) => vec![host],
         None if !found.is_missing() => proxy.fleet.hosts_of(&found.node_ids()),
