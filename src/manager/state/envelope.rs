@@ -52,6 +52,8 @@ pub(crate) const CREDENTIALS: u32 = 14;
 pub(crate) const LEFTOVERS: u32 = 14;
 /// The feature level that adds the owners of the ports that managers forward to containers.
 pub(crate) const FORWARDED_PORTS: u32 = 14;
+/// The feature level at which unprotected volumes of a removed node are held too.
+pub(crate) const LOST_VOLUMES: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

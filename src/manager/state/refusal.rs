@@ -341,7 +341,7 @@ pub enum Refusal {
         /// The volume.
         volume: String,
     },
-    /// A protected volume's data is gone.
+    /// A volume's data is gone.
     #[error(
         "the data of volume {volume} was on node {node}, and is gone: `flotilla volume restore {volume}` restores its backup, \
          and after `docker volume rm {volume}` it starts empty"

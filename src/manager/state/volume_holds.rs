@@ -2,7 +2,7 @@
 //!
 //! | hold | begins when | ends when |
 //! | --- | --- | --- |
-//! | lost | a protected volume's node is removed, or no longer has it; or a recovered state finds only its copy | it is restored or removed, or its node has it again |
+//! | lost | a named volume's node is removed; a node no longer has a protected volume or the data of a bound path; or a recovered state finds only its copy | it is restored or removed, or its node has it again |
 //! | unconfirmed | the state is recovered from a backup or from one manager | the nodes have reported where its data is |
 //!
 //! A user ends either by creating the volume on a node.
@@ -160,7 +160,7 @@ pub(super) fn hold_unknown(cluster: &mut Cluster, name: String) -> Change {
     Change::Volume(name)
 }
 
-/// Returns the record of a protected volume whose data was on the node with this name.
+/// Returns the record of a volume whose data was on the node with this name.
 pub(super) fn lost(volume: &Volume, node: String) -> Volume {
     Volume {
         location: VolumeLocation::Unbound,

@@ -12,10 +12,11 @@
 
 use flotilla_model::{
     Name, NodeId, Placement, Protection, Realm, RequestId, TeamName, Volume, VolumeLocation,
-    VolumeOrigin, VolumeSpec,
+    VolumeOrigin, VolumeSpec, is_anonymous,
 };
 
 use crate::command::NewVolume;
+use crate::envelope::LOST_VOLUMES;
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, SAFE_MOVES, VOLUME_RECOVERY, deferred, nodes, teams, volume_holds,
@@ -233,7 +234,7 @@ pub(super) fn release_volumes(cluster: &mut Cluster, placement: &Placement) {
     }
 }
 
-/// Drops a removed node from all its volumes. Protected ones keep their records, so that nothing starts without their data.
+/// Drops a removed node from all its volumes. Those that had data keep their records, so that nothing starts without it.
 pub(super) fn forget_volumes_of(cluster: &mut Cluster, node: NodeId) {
     let had: Vec<_> = cluster.volumes_on(node).cloned().collect();
     for volume in had {
@@ -244,7 +245,11 @@ pub(super) fn forget_volumes_of(cluster: &mut Cluster, node: NodeId) {
                 ..
             }
         ) {
-            match volume.is_protected() && cluster.feature_level() >= VOLUME_RECOVERY {
+            let level = cluster.feature_level();
+            // No new container asks for an anonymous volume.
+            let is_held = (volume.is_protected() && level >= VOLUME_RECOVERY)
+                || (!is_anonymous(&volume.spec.name) && level >= LOST_VOLUMES);
+            match is_held {
                 true => cluster.put_volume(volume_holds::lost(&volume, cluster.node_label(node))),
                 false => cluster.take_volume(&key_of(&volume)),
             }

@@ -101,5 +101,6 @@ pub use team::{BadTeamName, Team, TeamName};
 pub use user::User;
 pub use volume::{
     KIND_LABEL, LOCAL_DRIVER, Volume, VolumeKind, VolumeLocation, VolumeOrigin, VolumeSpec,
+    is_anonymous,
 };
 pub use volume_move::{VolumeMove, VolumeMovePhase};

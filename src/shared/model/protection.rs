@@ -203,6 +203,11 @@ impl Volume {
         !self.protection.is_empty() || self.spec.has_protection_labels()
     }
 
+    /// Returns true if its containers must wait when its engine no longer has it. Other volumes may be removed on their engines.
+    pub fn waits_if_missing(&self) -> bool {
+        self.is_protected() || self.spec.name.starts_with(crate::files::DATA_PREFIX)
+    }
+
     /// Returns the effective value of a [label](labels::PROTECTION).
     pub fn option(&self, label: &str) -> Option<&str> {
         let overridden = self.protection.overrides.get(label);

@@ -205,6 +205,11 @@ fn joined(nodes: &BTreeSet<NodeId>, node: NodeId) -> BTreeSet<NodeId> {
     nodes.iter().copied().chain([node]).collect()
 }
 
+/// Returns true if the name is one that engines give to anonymous volumes.
+pub fn is_anonymous(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

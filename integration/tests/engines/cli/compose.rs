@@ -606,6 +606,9 @@ fn recreated_while_down(lab: &Lab) -> Result<()> {
     let node = project.node()?;
     let host = power_off(lab, &cluster, &node)?;
     cluster.flotilla(&format!("node rm --force {node}"))?.ok()?;
+    let error = project.run("up -d")?.error_text()?;
+    ensure!(error.contains("and is gone"), "{error}");
+    cluster.ok("volume rm shop_data")?;
     project.ok("up -d")?;
     write("new")?;
     let new = project.containers()?;

@@ -29,8 +29,8 @@ impl Volumes {
         }
         // Compose creates a volume that it does not find, and its containers would then start without their data.
         let cluster = self.core.cluster();
-        let is_protected = cluster.volume(name).is_some_and(|it| it.is_protected());
-        match self.missing_volume(name).filter(|_| !is_protected) {
+        let waits = cluster.volume(name).is_some_and(|it| it.waits_if_missing());
+        match self.missing_volume(name).filter(|_| !waits) {
             Some((host, spec)) => self.add_volume_on(spec, &host, caller).await,
             None => Ok(None),
         }

@@ -507,7 +507,8 @@ impl Volumes {
             tracing::info!(volume = name, "a volume was removed on its engine");
             let node = host.info.id;
             let record = cluster.volume(&name);
-            let is_held = record.is_some_and(|it| it.is_protected() && it.primary() == Some(node));
+            let is_held =
+                record.is_some_and(|it| it.waits_if_missing() && it.primary() == Some(node));
             let forgotten = match is_held {
                 true => self
                     .core

@@ -110,12 +110,12 @@ impl Volumes {
         Ok(())
     }
 
-    /// Fails if a node has lost a protected volume. Its engine would create an empty one.
+    /// Fails if a node has lost a protected volume, or the data of a bound path. Its engine would create an empty one.
     pub(super) async fn check_not_lost(&self, name: &str, host: &Host) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let volume = cluster.volume(name);
         let is_expected =
-            volume.is_some_and(|it| it.is_protected() && it.primary() == Some(host.info.id));
+            volume.is_some_and(|it| it.waits_if_missing() && it.primary() == Some(host.info.id));
         if !is_expected || host.volumes().has(name) {
             return Ok(());
         }

@@ -160,7 +160,9 @@ fn add_volumes(view: &View<'_>, statuses: &Statuses, draft: &mut Draft) {
         if let Some(node) = volume.protection.installing.and(volume.location.bound()) {
             draft.on(node);
         }
-        if let Some(node) = whereabouts::returned_to(view, volume) {
+        if let Some(node) = whereabouts::returned_to(view, volume)
+            && whereabouts::needs_inspection(volume)
+        {
             draft.on(node).inspected.insert(name.clone());
         }
         let Some(node) = volume.primary() else {

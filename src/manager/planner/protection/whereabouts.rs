@@ -5,7 +5,7 @@
 //!
 //! **Invariant**: nothing is decided while a node that may have newer data is silent, unless it is confirmed to be off.
 
-use flotilla_model::{Hold, NodeId, Volume};
+use flotilla_model::{Hold, NodeId, Protection, Volume};
 use flotilla_protocol::keeper::CopyStatus;
 use flotilla_state::Refusal;
 use flotilla_state::superseded::is_superseded_volume;
@@ -181,6 +181,15 @@ pub fn find(
     })
 }
 
+/// Returns false for a lost volume that has had no copy or backup. No keeper knows its directory, and its node may have none.
+pub fn needs_inspection(volume: &Volume) -> bool {
+    let unheld = Protection {
+        hold: None,
+        ..volume.protection.clone()
+    };
+    !unheld.is_empty() || volume.spec.has_protection_labels()
+}
+
 /// Returns the former node of a lost volume, if it has a volume of that name again.
 pub fn returned_to(view: &View<'_>, volume: &Volume) -> Option<NodeId> {
     let Some(Hold::Lost {
@@ -296,6 +305,9 @@ fn recognise(
 ) -> Result<Whereabouts, Uncertainty> {
     let name = &volume.spec.name;
     let node = view.node_name(id);
+    if !needs_inspection(volume) && last_copy(view, statuses, name).is_none() {
+        return Ok(Whereabouts::on(id));
+    }
     // Another directory would replace the copy.
     let copied = || last_copy(view, statuses, name)?.1.identity.as_ref();
     let recorded = volume.protection.identity.as_ref().or_else(copied);

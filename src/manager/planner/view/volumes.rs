@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::inventory::Node;
+pub use flotilla_model::is_anonymous;
 use flotilla_model::{ContainerId, LOCAL_DRIVER, NodeId, Placement, VolumeKind, VolumeSpec};
 use flotilla_state::{deferred, stray_volumes, superseded, volume_moves};
 
@@ -49,11 +50,6 @@ pub enum PinningVolume {
         /// The container's name.
         container: String,
     },
-}
-
-/// Returns true if the name is one that engines give to anonymous volumes.
-pub fn is_anonymous(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns the nodes that list a volume of this name, ordered by name. Omits nodes that still have to remove it,

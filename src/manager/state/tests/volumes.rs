@@ -228,6 +228,26 @@ fn node_removal_drops_its_volumes() {
 }
 
 #[test]
+fn an_unprotected_volume_of_a_removed_node_waits_for_its_removal() {
+    let mut world = World::new();
+    world.ok(Command::RaiseFeatureLevel {
+        level: FEATURE_LEVEL,
+    });
+    let anonymous = "a".repeat(64);
+    world.ok(mounting(1, 1, &[anonymous.as_str(), "data"]));
+    world.ok(bound(1));
+    world.ok(Command::RemoveNode {
+        node: node(1),
+        force: true,
+    });
+    assert_eq!(volumes_of(&world), ["data unbound"]);
+    let why = world.refused(mounting(2, 2, &["data"]));
+    assert!(why.contains("was on node host1, and is gone"), "{why}");
+    world.ok(remove_volume("data", None, &[]));
+    world.ok(mounting(2, 2, &["data"]));
+}
+
+#[test]
 fn an_abandoned_create_makes_unrecorded_volumes_strays() {
     let release = |number| Command::Release {
         request: request(number),
