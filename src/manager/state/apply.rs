@@ -394,6 +394,7 @@ impl Cluster {
                 node,
                 origin,
             } => Ok(uploads::set_written(self, volume, node, origin)),
+            Command::CheckFiles { request, run } => uploads::note_check(self, request, run),
             Command::StepTasks {
                 service,
                 tasks_created,

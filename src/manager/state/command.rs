@@ -778,6 +778,13 @@ pub enum Command {
         /// The client's path, or `None` if the file is gone.
         origin: Option<Origin>,
     },
+    /// Records that a container's writable files were checked for writes after its start.
+    CheckFiles {
+        /// The container's placement.
+        request: RequestId,
+        /// The run that had begun before the check.
+        run: u32,
+    },
     /// Applies task transitions of a service, atomically.
     StepTasks {
         /// The service.

@@ -54,6 +54,8 @@ pub(crate) const LEFTOVERS: u32 = 14;
 pub(crate) const FORWARDED_PORTS: u32 = 14;
 /// The feature level at which unprotected volumes of a removed node are held too.
 pub(crate) const LOST_VOLUMES: u32 = 14;
+/// The feature level that records checks of writable files.
+pub(crate) const FILE_CHECKS: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +121,8 @@ impl Command {
             CREDENTIALS
         } else if matches!(self, Self::TakeOverPort { .. }) {
             FORWARDED_PORTS
+        } else if matches!(self, Self::CheckFiles { .. }) {
+            FILE_CHECKS
         } else {
             1
         }

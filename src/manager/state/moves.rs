@@ -326,6 +326,7 @@ fn reserve_replacement(
     let too_many = placement.past.len().saturating_sub(MAX_PAST_IDS);
     placement.past.drain(..too_many);
     placement.if_lost.was_started = runs;
+    placement.if_lost.checked_run = None;
     if let Some(original) = &original {
         let create_spec_id = original.placement.create_spec_id;
         cluster

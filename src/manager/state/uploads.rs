@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::files::{DATA_PREFIX, Origin, Totals, Upload};
-use flotilla_model::{BlobId, Digest, Name, NodeId, TeamName, Volume};
+use flotilla_model::{BlobId, Digest, Name, NodeId, RequestId, TeamName, Volume};
 use serde::{Deserialize, Serialize};
 
 use crate::index::Index;
@@ -178,6 +178,17 @@ pub(super) fn set_written(
         cluster.written_files.insert(key, origin);
     }
     Change::Volume(volume)
+}
+
+pub(super) fn note_check(
+    cluster: &mut Cluster,
+    request: RequestId,
+    run: u32,
+) -> Result<Change, Refusal> {
+    let mut placement = crate::placements::expect_placement(cluster, request)?.clone();
+    placement.if_lost.checked_run = Some(run);
+    cluster.put(placement);
+    Ok(Change::Placement(request))
 }
 
 #[cfg(test)]

@@ -135,6 +135,9 @@ pub struct RescheduleInfo {
     /// Its create spec has binds that the cluster serves, see [`FileMount`](crate::files::FileMount).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_files: bool,
+    /// The last [run](Placement::run) in which its writable files were checked for writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked_run: Option<u32>,
     /// The role of the socket that the cluster serves in place of the engine's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<SocketRole>,

@@ -74,6 +74,11 @@ fn until_output(docker: &Docker, line: &str, expected: &str) -> Result<()> {
     })
 }
 
+fn plan_for_loss(cluster: &Cluster, host: &Host) -> Result<String> {
+    let output = cluster.flotilla(&format!("plan --lose {}", host.name()))?;
+    Ok(format!("{output:?}"))
+}
+
 fn configuration(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let services = [
@@ -137,6 +142,9 @@ fn configuration(lab: &Lab) -> Result<()> {
     cluster.ok("exec files-web-1 test ! -e /conf/old")?;
     drop(project);
 
+    wait::until_true("a check of the writable file", FAILOVER_TIMEOUT, || {
+        Ok(!plan_for_loss(&cluster, host)?.contains("the data of"))
+    })?;
     host.power_off()?;
     until_output(cluster.docker(), web, "two#2")?;
     until_output(cluster.docker(), api, "opensesame!")?;
@@ -427,5 +435,11 @@ fn collection(lab: &Lab) -> Result<()> {
     cluster.assert_output(
         &format!("run --rm -v {dir}/written:/w busybox cat /w"),
         "unused",
-    )
+    )?;
+
+    project.write("fresh", "seed")?;
+    cluster.ok(&format!(
+        "run -d --restart always {there} -v {dir}/fresh:/f busybox sh -c 'echo paid >/f; sleep 600'"
+    ))?;
+    contains(&plan_for_loss(&cluster, host)?, "the data of")
 }

@@ -13,6 +13,7 @@ use flotilla_model::inventory::RunState;
 use flotilla_model::{NodeId, Placement, RequestId};
 use flotilla_planner::files::stored::{self, Item};
 use flotilla_runtime::clock;
+use flotilla_state::Command;
 use flotilla_state::uploads::{self, UploadStep};
 use http::HeaderValue;
 
@@ -89,12 +90,7 @@ impl Files {
                     Ok(mounts) => mounts,
                 },
             };
-            for mount in mounts
-                .iter()
-                .filter(|it| it.storage == Storage::File && !it.is_read_only)
-            {
-                outcome = log(self.watch_file(placement, mount, &before, cache).await).and(outcome);
-            }
+            outcome = log(self.watch_files(placement, &mounts, &before, cache).await).and(outcome);
             used.extend(mounts.iter().map(|mount| (placement.node, mount.clone())));
             cache.mounts.insert(placement.request, mounts);
         }
@@ -186,14 +182,42 @@ impl Files {
         Ok(())
     }
 
+    /// Checks a container's writable files, and records the first check of each run. Until then, they count as written.
+    async fn watch_files(
+        &self,
+        placement: &Placement,
+        mounts: &[FileMount],
+        before: &Cache,
+        cache: &mut Cache,
+    ) -> Result<(), Error> {
+        let mut results = Vec::new();
+        for mount in mounts {
+            if mount.storage == Storage::File && !mount.is_read_only {
+                results.push(self.watch_file(placement, mount, before, cache).await);
+            }
+        }
+        let checked = results.into_iter().collect::<Result<Vec<bool>, Error>>()?;
+        let Placement { request, run, .. } = *placement;
+        let command = Command::CheckFiles { request, run };
+        if checked.is_empty()
+            || checked.contains(&false)
+            || placement.if_lost.checked_run == Some(run)
+            || command.feature_level() > self.core.cluster().feature_level()
+        {
+            return Ok(());
+        }
+        Box::pin(self.core.commit(command)).await.map(drop)
+    }
+
     /// Compares a container's writable file with its upload, whenever its size or time has changed, and after an exit.
+    /// Returns false if there was nothing to compare.
     async fn watch_file(
         &self,
         placement: &Placement,
         mount: &FileMount,
         before: &Cache,
         cache: &mut Cache,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let item = Item::Copy(placement.node, mount.volume.clone());
         let host = self.host(placement.node)?;
         let seen = placement
@@ -203,7 +227,7 @@ impl Files {
         let Some(container) =
             seen.filter(|it| it.state != RunState::Created && host.is_up() && !is_known)
         else {
-            return Ok(());
+            return Ok(false);
         };
         let stat = match container.state.is_up() {
             true => {
@@ -220,7 +244,7 @@ impl Files {
                 .await?;
         }
         cache.stats.insert(key, stat);
-        Ok(())
+        Ok(true)
     }
 
     /// Forgets a written file whose node has left, or whose volume was removed on the engine.

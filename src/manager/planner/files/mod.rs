@@ -9,3 +9,4 @@ pub mod sources;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+pub mod writes;

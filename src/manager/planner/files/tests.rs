@@ -18,6 +18,7 @@ use super::placement::{data_pin, project_paths};
 use super::seeding::{Seed, Update};
 use super::sources::{Facts, Survey};
 use super::stored::{Data, Item, check_volume_removal, may_need};
+use super::writes::may_be_written;
 use crate::view::testing::{self, World};
 
 /// A create in the project directory `/home/p`.
@@ -403,5 +404,27 @@ fn docker_does_not_remove_the_data_of_a_bound_path() {
     for (volume, on, is_allowed) in [(&*name, 1, false), (&*name, 2, true), ("other", 1, true)] {
         let outcome = world.view(|view| check_volume_removal(view, volume, &[testing::node(on)]));
         assert_eq!(outcome.is_ok(), is_allowed, "{volume} on {on}");
+    }
+}
+
+#[test]
+fn a_writable_file_counts_as_written_until_its_run_is_checked() {
+    let mut world = World::swarm(&[Resources::ZERO; 2]);
+    let request = world.reserves(1, "web", &[], &[]).request;
+    let case = Case::default().client("/home/p/a", File);
+    for (bind, was_started, checked_run, expected) in [
+        ("/home/p/a:/x", true, None, true),
+        ("/home/p/a:/x", true, Some(1), true),
+        ("/home/p/a:/x", true, Some(2), false),
+        ("/home/p/a:/x", false, None, false),
+        ("/home/p/a:/x:ro", true, None, false),
+    ] {
+        let plan = case.with_facts(bind, |facts| facts.plan(&case.survey).unwrap());
+        let mut placement = Placement::clone(world.cluster.placement(request).unwrap());
+        placement.run = 2;
+        placement.if_lost.was_started = was_started;
+        placement.if_lost.checked_run = checked_run;
+        let found = world.view(|view| may_be_written(view, &placement, &plan.mounts[0]));
+        assert_eq!(found, expected, "{bind} {was_started} {checked_run:?}");
     }
 }

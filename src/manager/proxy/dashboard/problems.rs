@@ -31,6 +31,10 @@ pub(super) async fn all(proxy: &Proxy) -> Vec<Problem> {
     }));
     let networks = proxy.manager.networks.network_warnings().into_iter();
     all.extend(networks.map(|why| Problem::new(&why, "For details, run: flotilla network check")));
+    let left = proxy
+        .manager
+        .view(flotilla_planner::files::writes::left_behind);
+    all.extend(left.iter().map(|why| Problem::new(why, "")));
     all.extend(
         proxy
             .manager

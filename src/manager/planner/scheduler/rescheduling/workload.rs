@@ -13,11 +13,11 @@ use flotilla_model::{
     ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, RequestId,
     RescheduleInfo, Resources, TeamName,
 };
-use flotilla_state::uploads;
 use flotilla_state::{MoveReason, protection, volume_moves};
 
 use super::NodeLossPlan;
 use super::create_spec::observed_spec;
+use crate::files::writes;
 use crate::scheduler::affinities::{self, PendingContainer};
 use crate::scheduler::{Pin, Request, Scheduler, image_stores, pins};
 use crate::view::volumes::{pinned_by_other, replicated};
@@ -132,7 +132,7 @@ impl Scheduler {
                 let file = spec
                     .files
                     .iter()
-                    .find(|it| uploads::is_written(view.cluster, &it.volume, node))?;
+                    .find(|it| writes::may_be_written(view, placement, it))?;
                 Some(format!("the data of {}", file.origin.path))
             };
             tied.or_else(unseen).or_else(path).or_else(written)

@@ -186,6 +186,11 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     pool.warnings.extend(
         networks.map(|why| format!("WARNING: {why} (`flotilla network check` says what to do)")),
     );
+    let left = proxy
+        .manager
+        .view(flotilla_planner::files::writes::left_behind);
+    pool.warnings
+        .extend(left.iter().map(|why| format!("WARNING: {why}")));
     let advice = proxy.manager.rescheduler.rebalance_advice().await;
     pool.warnings.extend(advice.map(|why| {
         format!("WARNING: {why}: `flotilla rebalance` evens that out (--dry-run shows how)")
