@@ -152,6 +152,11 @@ fn configuration(lab: &Lab) -> Result<()> {
         "create -v /srv/on/the/lost/node:/x busybox",
         "unreachable node",
     )?;
+    let file = compose_file(&[("db", "volumes: ['./data:/data', './new:/new']")], "");
+    let unrelated = Project::new(&cluster, "unrelated", &file)?;
+    unrelated.write("data/seed", "1")?;
+    up(&unrelated)?;
+    unrelated.ok("down")?;
 
     // A reboot erases the secret, so the engine cannot restart its container.
     cluster.flotilla("settings on-node-loss=hold")?.ok()?;

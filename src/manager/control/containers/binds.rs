@@ -208,6 +208,14 @@ impl Containers {
                 &facts.on_nodes(facts.paths_to_survey()),
             )
             .await;
+            found.are_unrelated = facts.project.is_some_and(|project| {
+                self.core.view(|view| {
+                    let nodes = view.cluster.nodes();
+                    nodes
+                        .filter(|node| found.unreachable.contains(node.name.as_str()))
+                        .all(|node| placement::is_unrelated(view, project, node.id))
+                })
+            });
         }
         let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
         let handling = self.edit_handling(&input);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
 use api_compat::json::view::View as Json;
+use flotilla_model::NodeId;
 use flotilla_model::files::paths::{is_everywhere, overlap};
 use flotilla_model::files::{Bind, Layout, Project};
 use flotilla_model::inventory::Container;
@@ -58,6 +59,27 @@ pub fn member_pin(view: &View<'_>, project: &Project) -> Option<Pin> {
         nodes: members.iter().map(|it| it.host.id).collect(),
         why: "the location of its project".to_owned(),
     })
+}
+
+/// Returns true if a project has nothing on an unreachable node, and was not deployed while that node could be reached.
+pub fn is_unrelated(view: &View<'_>, project: &Project, id: NodeId) -> bool {
+    let cluster = view.cluster;
+    let Some(node) = cluster.node(id) else {
+        return true;
+    };
+    // The labels of a node's containers are unknown if it has been down since the manager started.
+    let is_named = |name: &str| {
+        let rest = name.strip_prefix(project.name.as_str());
+        rest.is_some_and(|rest| rest.starts_with(['-', '_']))
+    };
+    let was_deployed = cluster.histories_named(&project.name).any(|(_, history)| {
+        let first = history.revisions.first();
+        first.is_some_and(|it| !node.is_down() || it.at <= node.since)
+    });
+    let has_containers = member_pin(view, project).is_some_and(|pin| pin.nodes.contains(&id))
+        || cluster.placements_on(id).any(|it| is_named(&it.name));
+    let has_volumes = cluster.volumes_on(id).any(|it| is_named(&it.spec.name));
+    !(was_deployed || has_containers || has_volumes)
 }
 
 /// Returns the pin to a project's data, and whether the project is known to bind it.

@@ -1,7 +1,8 @@
 //! Decides what the source of a bind mount refers to: stored data, a node's path, or the client's files.
 //!
 //! **Invariant**: an empty directory is mounted only if neither the client nor any node may have files at that path. A
-//! single node is the exception: it behaves like its engine unless the client's files can be uploaded.
+//! single node is an exception: it behaves like its engine unless the client's files can be uploaded. The other is an
+//! unreachable node that the project has never used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +48,8 @@ pub struct Survey {
     pub holders: BTreeMap<String, BTreeMap<NodeId, String>>,
     /// The names of the nodes that did not respond.
     pub unreachable: BTreeSet<String>,
+    /// The create's project has never used those nodes.
+    pub are_unrelated: bool,
 }
 
 /// The outcome for all binds of a container.
@@ -242,7 +245,8 @@ impl Facts<'_> {
         let mount = self.new_mount(bind, survey);
         if let Some(nodes) = survey.unreachable_nodes() {
             // New data would hide that node's path for good.
-            if is_empty || mount.storage == Storage::Data {
+            let is_new = survey.are_unrelated && self.is_of_project(source);
+            if !is_new && (is_empty || mount.storage == Storage::Data) {
                 return Err(ApiError::unavailable(format!(
                     "{source} may exist on an unreachable node ({nodes}), so nothing is mounted in its place: \
                      wait for the node, remove it with `flotilla node rm`, or create the path on another node"

@@ -14,7 +14,7 @@ use flotilla_state::uploads::UploadStep;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::placement::{data_pin, project_paths};
+use super::placement::{data_pin, is_unrelated, project_paths};
 use super::seeding::{Seed, Update};
 use super::sources::{Facts, Survey};
 use super::stored::{Data, Item, check_volume_removal, may_need};
@@ -235,6 +235,25 @@ fn no_empty_directory_replaces_files_that_may_exist() {
     case.check("/home/p/conf:/x:ro", "Config ./conf, warned");
     case.client("/home/p/db", Directory)
         .check("/home/p/db:/x", "error: unreachable node (n2)");
+}
+
+#[test]
+fn a_new_project_does_not_wait_for_an_unrelated_node() {
+    let mut case = Case::default()
+        .client("/home/p/new", missing("/home/p"))
+        .client("/home/p/db", Directory);
+    case.survey.unreachable.insert("n2".to_owned());
+    case.survey.are_unrelated = true;
+    case.check("/home/p/new:/x", "Data ./new, warned");
+    case.check("/home/p/db:/x", "Data ./db, warned");
+    case.check("/srv/a:/x", "error: unreachable node (n2)");
+
+    let mut world = World::swarm(&[Resources::ZERO; 2]);
+    world.reserves(1, "p-web-1", &[], &[]);
+    for (number, expected) in [(1, false), (2, true)] {
+        let found = world.view(|view| is_unrelated(view, &project(), testing::node(number)));
+        assert_eq!(found, expected, "{number}");
+    }
 }
 
 #[test]
