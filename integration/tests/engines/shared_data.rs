@@ -14,6 +14,7 @@ const VOLUMES: &str = "/var/lib/docker/volumes";
 pub(crate) fn suite() -> Suite {
     let cases = vec![
         case("a_pull_includes_nested_data", nested),
+        case("binds_inside_and_above_data_see_it", live_data),
         case("a_full_disk_leaves_a_directory_in_use_whole", |lab| {
             full_disk(lab.host(0))
         }),
@@ -59,6 +60,52 @@ fn nested(lab: &Lab) -> Result<()> {
         ensure!(output.code == 0 && warns, "{output:?}");
     }
     project.flotilla("files rm ./data/in/sub")?.ok().map(drop)
+}
+
+fn live_data(lab: &Lab) -> Result<()> {
+    const IDLE: &str = "image: busybox, command: sleep 600, stop_signal: SIGKILL";
+    const READ: &str = "exec backup cat /app.db /all/data/app.db /all/new/file";
+    const WRITE: &str = "exec db sh -c 'printf paid | tee /data/app.db >/new/file'";
+    let cluster = Cluster::of(&[lab.host(0).tcp()], &[])?;
+    let file = |name: &str, keys: &str| {
+        format!(
+            "name: {name}
+services:
+  backup: {{{IDLE}, volumes: ['./data/app.db:/app.db:ro', '.:/all:ro']}}
+  db: {{{IDLE}, volumes: ['./data:/data', './new:/new'], {keys}}}"
+        )
+    };
+    let project = Project::new(&cluster, "live", &file("live", ""))?;
+    project.write("data/app.db", "seed")?;
+    project.ok("up -d backup")?;
+    project.ok("up -d")?;
+    project.ok(WRITE)?;
+    ensure!(project.ok(READ)? == "paidpaidpaid");
+    project.is_up_to_date()?;
+    project.ok("down")?;
+
+    let second = Project::new(&cluster, "live", &file("live", ""))?;
+    second.write("data/app.db", "seed")?;
+    let dir = second.dir().display();
+    cluster.assert_output(
+        &format!("run --rm -v {dir}/data:/d busybox cat /d/app.db"),
+        "paid",
+    )?;
+    second.flotilla("files pull ./data ./copy")?.ok()?;
+    ensure!(fs::read_to_string(second.dir().join("copy/app.db"))? == "paid");
+    second.flotilla("files rm --project live")?.ok()?;
+
+    // The reader cannot know that the writer will come.
+    let late = Project::new(&cluster, "late", &file("late", "profiles: [db]"))?;
+    late.write("data/app.db", "seed")?;
+    late.ok("up -d")?;
+    let error = late.run("up -d db")?.error_text()?;
+    ensure!(error.contains("late-backup-1 has a copy of"), "{error}");
+    late.ok("--profile db up -d")?;
+    late.ok(WRITE)?;
+    ensure!(late.ok(READ)? == "paidpaidpaid");
+    late.ok("--profile db down")?;
+    late.flotilla("files rm --project late")?.ok().map(drop)
 }
 
 /// Runs the case with the host's volumes on a small disk.

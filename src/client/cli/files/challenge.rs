@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::drives::native;
 use super::scan::{self, Scan};
-use super::{compose_file, deploy_section, edits, upload};
+use super::{checkout, compose_file, deploy_section, edits, upload};
 use crate::connect::Managers;
 
 /// Returns true if a path is the same file for this process as for the client.
@@ -151,10 +151,16 @@ fn describe(
     let deploy = project.and_then(|project| {
         deploy_section::read(project, &|path| compose_file::read_text(path, is_visible))
     });
+    let checkouts = binds
+        .iter()
+        .filter(|_| project.is_none())
+        .filter_map(|bind| checkout::around(&bind.source, is_visible))
+        .collect();
     Description {
         sources,
         layout,
         deploy,
+        checkouts,
     }
 }
 

@@ -8,6 +8,7 @@ use flotilla_model::admin_api::{FILES, StoredKind, StoredPath};
 use flotilla_model::files::paths;
 use flotilla_model::resources::Memory;
 
+use super::checkout;
 use super::drives::{native, portable};
 use super::pull::pull;
 use crate::command::with_client;
@@ -191,10 +192,23 @@ fn find<'a>(stored: &'a [StoredPath], reference: &str) -> io::Result<&'a StoredP
             .unwrap_or_else(|| path.clone())
     };
     let path = resolved(&std::path::absolute(reference)?);
-    let found: Vec<_> = stored
+    let is_at = |source: &str| resolved(Path::new(source)) == path;
+    let mut found: Vec<_> = stored
         .iter()
-        .filter(|it| it.name == reference || resolved(Path::new(&it.source)) == path)
+        .filter(|it| it.name == reference || is_at(&it.source))
         .collect();
+    if found.is_empty() {
+        let text = paths::clean(&portable(
+            &std::path::absolute(reference)?.to_string_lossy(),
+        ));
+        let here = checkout::around(&text, &|_| true);
+        found.extend(stored.iter().filter(|it| {
+            let own = here.iter().filter(|(name, _)| *name == it.project);
+            let mut directories = own.map(|(_, directory)| directory).chain(&it.checkouts);
+            !it.path.is_empty()
+                && directories.any(|directory| is_at(&paths::join(directory, &it.path)))
+        }));
+    }
     match found[..] {
         [one] => Ok(one),
         [] => Err(no_data(reference)),
@@ -213,7 +227,12 @@ fn no_data(owner: &str) -> io::Error {
 /// Returns the data inside a directory that has its own volume, each with its relative path. A directory precedes those in it.
 fn nested<'a>(stored: &'a [StoredPath], outer: &StoredPath) -> Vec<(&'a str, &'a StoredPath)> {
     let own = stored.iter().filter(|it| it.project == outer.project);
-    let inner = own.filter_map(|it| Some((paths::below(&it.source, &outer.source)?, it)));
+    let inner = own.filter_map(|it| {
+        // Their sources may be in different checkouts.
+        let relative = paths::below(&it.path, &outer.path)
+            .filter(|rest| !rest.is_empty() && !rest.starts_with("../"));
+        Some((relative.or(paths::below(&it.source, &outer.source))?, it))
+    });
     let mut inner = Vec::from_iter(inner.filter(|(path, _)| !path.is_empty()));
     inner.sort_by_key(|(path, _)| *path);
     inner

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `command` | `flotilla files` |
 //! | `challenge` | responds to a manager's requests for files |
+//! | `checkout` | finds the project that contains a path |
 //! | `compose_file` | finds the paths that a project binds |
 //! | `deploy_section` | reads a service's `deploy:` keys |
 //! | `yaml` | parses Compose files |
@@ -14,6 +15,7 @@
 //! | `local_reader` | does all that for a client of a manager's Unix socket; only this module needs Linux |
 
 pub(crate) mod challenge;
+mod checkout;
 mod command;
 mod compose_file;
 mod deploy_section;

@@ -12,7 +12,7 @@ use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::labels;
 use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::json::view::View as Json;
-use flotilla_model::files::paths::is_everywhere;
+use flotilla_model::files::paths::{below, is_everywhere};
 use flotilla_model::files::{
     Bind, Description, FileMount, Need, Project, Report, Storage, Wanted, without_client_binds,
 };
@@ -83,8 +83,14 @@ impl Containers {
                 .and_then(|it| it.description.as_ref())
                 .unwrap_or(&unknown);
             let stored_data = || {
-                self.core
-                    .view(|view| stored::data_for(view, owner.as_ref(), project.as_ref()))
+                self.core.view(|view| {
+                    stored::data_in_checkouts(
+                        view,
+                        owner.as_ref(),
+                        project.as_ref(),
+                        &client.checkouts,
+                    )
+                })
             };
             let mut facts = Facts {
                 detached: BTreeSet::new(),
@@ -231,9 +237,9 @@ impl Containers {
         if let Some(project) = facts.project {
             // Each node would have its own copy of a writable file.
             let is_file = |bind: &&Bind| {
-                plan.mounts
-                    .iter()
-                    .any(|it| it.storage == Storage::File && it.source == bind.source)
+                plan.mounts.iter().any(|it| {
+                    it.storage == Storage::File && below(&it.source, &bind.source).is_some()
+                })
             };
             let files: Vec<_> = facts.binds.iter().filter(is_file).cloned().collect();
             input.pins.extend(

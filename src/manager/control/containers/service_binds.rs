@@ -6,7 +6,7 @@ use flotilla_model::Caller;
 use flotilla_model::files::{Bind, Need, Report, Wanted};
 use flotilla_planner::access::binds::is_granted;
 use flotilla_planner::files::services::{self, Uploads};
-use flotilla_planner::files::stored;
+use flotilla_planner::files::{copies, stored};
 use futures_util::future::BoxFuture;
 
 use super::Containers;
@@ -39,6 +39,10 @@ impl Containers {
                 uploads = self
                     .uploads_for(&binds, report, caller, &mut warnings)
                     .await?;
+                let data = self.core.view(|view| stored::data_for(view, team, None));
+                for bind in binds.iter().filter(|it| uploads.contains_key(&it.source)) {
+                    copies::check_service_bind(bind, &data).map_err(Error::Rejected)?;
+                }
             }
             for spec in specs {
                 *spec = services::with_uploads(&cluster, team, spec, &uploads, client_has)

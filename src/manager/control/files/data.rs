@@ -35,6 +35,7 @@ impl Files {
         Box::pin(async move {
             let cluster = self.core.cluster();
             let mut mounts = Vec::new();
+            let mut stale = BTreeSet::new();
             for container in containers {
                 let placement = container
                     .request
@@ -43,6 +44,12 @@ impl Files {
                 if let Some(placement) = placement.filter(|it| it.if_lost.has_files)
                     && let Ok(own) = self.mounts_of(placement).await
                 {
+                    if self
+                        .check_current(container, placement, &own, |_| true)
+                        .is_err()
+                    {
+                        stale.insert(container.id);
+                    }
                     mounts.extend(
                         own.into_iter()
                             .filter(|it| it.follows_edits)
@@ -58,12 +65,13 @@ impl Files {
                 checks.sort_by(|one, other| one.source.cmp(&other.source));
                 checks.dedup();
                 return match checks.is_empty() {
-                    true => Ok(BTreeSet::new()),
+                    true => Ok(stale),
                     false => Err(self.challenge(team, Need::Changes(checks))),
                 };
             };
             mounts.retain(|mount| checks_of(mount).iter().any(|check| changed.contains(check)));
-            self.outdated_by(mounts, report, team).await
+            stale.extend(self.outdated_by(mounts, report, team).await?);
+            Ok(stale)
         })
     }
 

@@ -182,6 +182,26 @@ impl Helper {
         }
     }
 
+    /// Creates the empty file or directory over which data is mounted, unless the content has that path.
+    pub(super) async fn create_mount_point(&self, path: &str, of: Storage) -> Result<(), Error> {
+        if self.has(path).await? {
+            return Ok(());
+        }
+        let name = paths::join("content", path);
+        if of == Storage::File {
+            return self.put(&name, String::new()).await;
+        }
+        let (mut writer, body) = Writer::new();
+        let path = self.path(&name);
+        let entry = root_owned(0o755, Content::Directory);
+        self.extract(body, async move {
+            write_header(&mut writer, &path, &entry)
+                .await
+                .map(|()| writer)
+        })
+        .await
+    }
+
     /// Notes that the cluster is writing the content, so that an interruption does not make it count as a container's.
     pub(super) async fn mark_incomplete(&self) -> Result<(), Error> {
         self.put("seed", json!(Seed::Incomplete).to_string()).await

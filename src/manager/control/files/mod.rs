@@ -12,6 +12,7 @@ mod replication;
 mod secrets;
 mod shared_container;
 mod staging;
+mod stale_copies;
 mod store;
 mod stream;
 mod writes;

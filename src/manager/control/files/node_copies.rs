@@ -40,6 +40,8 @@ struct VolumeCopy<'a> {
     upload: Option<Digest>,
     /// The paths in its content over which the container mounts other files.
     mount_points: Vec<String>,
+    /// The paths in its content at which data is mounted, and how that is stored. An engine cannot create them in a read-only mount.
+    nested: Vec<(String, Storage)>,
 }
 
 /// By the name of the volume.
@@ -76,6 +78,16 @@ impl Files {
                 if let Some(copy) = copies.get_mut(&*mount.volume) {
                     copy.mount_points
                         .extend(inner.map(|rest| paths::join(mount.subpath(), rest)));
+                }
+            }
+            for outer in mounts.iter().filter(|it| it.is_read_only) {
+                let inner = mounts.iter().filter_map(|it| {
+                    let rest = paths::below(&it.target, &outer.target)?;
+                    (!rest.is_empty() && it.storage.is_writable())
+                        .then(|| (paths::join(outer.subpath(), rest), it.storage))
+                });
+                if let Some(copy) = copies.get_mut(&*outer.volume) {
+                    copy.nested.extend(inner);
                 }
             }
             self.ensure(host, copies, Refresh::UnlessRunning).await?;
@@ -177,6 +189,7 @@ impl Files {
             origin: &Origin::default(),
             upload: Some(id),
             mount_points: Vec::new(),
+            nested: Vec::new(),
         };
         let copies = Copies::from([(&*volume, copy)]);
         self.create_volumes(&host, &copies).await?;
@@ -213,6 +226,9 @@ impl Files {
                     }
                     if !copy.mount_points.is_empty() {
                         helper.add_mount_points(&copy.mount_points).await?;
+                    }
+                    for (path, storage) in &copy.nested {
+                        helper.create_mount_point(path, *storage).await?;
                     }
                     helper.close().await;
                 }
@@ -367,6 +383,7 @@ impl<'a> VolumeCopy<'a> {
                 origin: &mount.origin,
                 upload: None,
                 mount_points: Vec::new(),
+                nested: Vec::new(),
             });
             copy.upload = copy.upload.or(mount.version.map(|version| version.id));
         }

@@ -1,5 +1,6 @@
 //! Decisions about bind mounts and files from clients. See `docs/development/architecture/files.md`.
 
+pub mod copies;
 pub mod edits;
 pub mod on_node;
 pub mod placement;

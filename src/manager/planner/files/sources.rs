@@ -14,6 +14,7 @@ use flotilla_model::files::{
 };
 use flotilla_model::{ClusterId, MissingBind, NodeId, Team};
 
+use super::copies::is_copy;
 use super::stored::Data;
 use crate::access::binds;
 use crate::scheduler::Pin;
@@ -152,7 +153,14 @@ impl Facts<'_> {
                 plan.created.push(bind.clone());
             }
         }
-        self.add_nested_data(&mut plan, survey);
+        self.add_nested_data(&mut plan, survey)?;
+        for mount in plan.mounts.iter_mut().filter(|it| is_copy(it)) {
+            let related = self
+                .data
+                .iter()
+                .filter(|it| paths::overlap(&it.origin.source, &mount.source));
+            mount.known_data = related.map(|it| it.volume.clone()).collect();
+        }
         if let Some(team) = self.team {
             binds::check_client_files(team, &plan.mounts)?;
             binds::check_all(team, plan.created.iter().cloned(), None)?;
@@ -243,17 +251,10 @@ impl Facts<'_> {
             }
         };
         let mount = self.new_mount(bind, survey);
-        if let Some(nodes) = survey.unreachable_nodes() {
-            // New data would hide that node's path for good.
-            let is_new = survey.are_unrelated && self.is_of_project(source);
-            if !is_new && (is_empty || mount.storage == Storage::Data) {
-                return Err(ApiError::unavailable(format!(
-                    "{source} may exist on an unreachable node ({nodes}), so nothing is mounted in its place: \
-                     wait for the node, remove it with `flotilla node rm`, or create the path on another node"
-                )));
-            }
-            plan.warnings.extend(survey.upload_warning(source));
+        if is_empty || mount.storage == Storage::Data {
+            self.check_on_no_node(source, survey)?;
         }
+        plan.warnings.extend(survey.upload_warning(source));
         let beside = survey.pin(&self.anchor(source));
         let is_served = match self.kind(source) {
             // On a node, it would make the client's directory look like one of that node.
@@ -271,6 +272,18 @@ impl Facts<'_> {
             plan.created.push(bind.clone());
         }
         Ok(())
+    }
+
+    /// Fails if an unreachable node may have a path, which new data would hide for good.
+    fn check_on_no_node(&self, source: &str, survey: &Survey) -> Result<(), ApiError> {
+        let is_new = survey.are_unrelated && self.is_of_project(source);
+        match survey.unreachable_nodes().filter(|_| !is_new) {
+            Some(nodes) => Err(ApiError::unavailable(format!(
+                "{source} may exist on an unreachable node ({nodes}), so nothing is mounted in its place: \
+                 wait for the node, remove it with `flotilla node rm`, or create the path on another node"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the mount for a source that the cluster does not store yet.
@@ -312,55 +325,60 @@ impl Facts<'_> {
         .mount(bind)
     }
 
-    /// Mounts the data inside a writable directory, which has volumes of its own.
-    fn add_nested_data(&self, plan: &mut BindPlan, survey: &Survey) {
-        for outer in plan
-            .mounts
-            .clone()
-            .iter()
-            .filter(|it| it.storage == Storage::Data && !it.is_read_only)
-        {
-            let is_new = self.data.iter().all(|it| it.volume != outer.volume);
-            let stored = self
-                .data
-                .iter()
-                .filter(|it| it.origin.project == outer.origin.project)
-                .map(|it| &it.origin.source);
-            // A node would resolve a link, and a file is part of the directory.
-            let is_directory = |path: &&String| {
-                !self.is_file(path)
-                    && self
-                        .client
-                        .sources
-                        .get(*path)
-                        .is_some_and(|it| !it.is_linked)
+    /// Mounts the data inside the bound directories, which has volumes of its own.
+    fn add_nested_data(&self, plan: &mut BindPlan, survey: &Survey) -> Result<(), ApiError> {
+        for outer in self.binds {
+            let served = plan.mounts.iter().find(|it| it.target == outer.target);
+            let is_new = match served {
+                Some(it) if matches!(it.storage, Storage::Config | Storage::Data) => {
+                    self.data.iter().all(|data| data.volume != it.volume)
+                }
+                // A node's copy of the project lacks the data too.
+                None if self.is_of_project(&outer.source)
+                    && survey.pin(&outer.source).is_some() =>
+                {
+                    false
+                }
+                _ => continue,
             };
-            for source in stored.chain(self.writable().filter(|path| is_new && is_directory(path)))
-            {
+            // A node would resolve a link.
+            let is_plain = |path: &&String| {
+                self.client
+                    .sources
+                    .get(*path)
+                    .is_some_and(|it| !it.is_linked)
+            };
+            let stored = self.data.iter().map(|it| &it.origin.source);
+            for source in stored.chain(self.writable().filter(|path| is_new && is_plain(path))) {
                 let Some(rest) = below(source, &outer.source) else {
                     continue;
                 };
                 let bind = Bind {
                     source: source.clone(),
                     target: paths::join(&outer.target, rest),
-                    mode: outer.mode.clone(),
-                    is_read_only: false,
                     creates_source: true,
+                    ..outer.clone()
                 };
-                let mut taken = self
-                    .binds
-                    .iter()
-                    .map(|it| &it.target)
-                    .chain(plan.mounts.iter().map(|it| &it.target));
-                if taken.all(|taken| *taken != bind.target) {
-                    let data = self.stored(&bind);
-                    plan.pins.extend(data.and_then(Data::pin));
-                    plan.mounts.push(
-                        data.map_or_else(|| self.new_mount(&bind, survey), |it| it.mount(&bind)),
-                    );
+                let is_taken = self.binds.iter().any(|it| it.target == bind.target)
+                    || plan.mounts.iter().any(|it| it.target == bind.target);
+                if is_taken {
+                    continue;
                 }
+                let data = self.stored(&bind);
+                let mount =
+                    data.map_or_else(|| self.new_mount(&bind, survey), |it| it.mount(&bind));
+                // A part of other data comes with that.
+                if !mount.storage.is_writable() || !mount.subpath().is_empty() {
+                    continue;
+                }
+                if data.is_none() && mount.storage == Storage::Data {
+                    self.check_on_no_node(source, survey)?;
+                }
+                plan.pins.extend(data.and_then(Data::pin));
+                plan.mounts.push(mount);
             }
         }
+        Ok(())
     }
 
     /// Returns the mounts of paths that the client has, and that a data directory above them should have too.
@@ -397,11 +415,9 @@ impl Facts<'_> {
     fn stored(&self, bind: &Bind) -> Option<&Data> {
         let containing = self.data.iter().filter(|data| {
             let root = &data.origin.source;
-            let is_own = self.project.is_none_or(|it| it.name == data.origin.project);
-            let may_want_data = !bind.is_read_only || !self.client_has(&bind.source);
             self.is_part_of(bind, root)
                 && (*root == bind.source
-                    || (is_own && may_want_data)
+                    || !data.surrounds(self.project)
                     || self.writable().any(|it| it == root))
         });
         containing
@@ -419,17 +435,14 @@ impl Facts<'_> {
         own.chain(&self.client.layout.writable)
     }
 
-    /// Returns true if a bind shares the writable path `root`. A read-only file inside it does not, so that it follows
-    /// the client's edits. Nor does a link, which the node would resolve.
+    /// Returns true if a bind shares the writable path `root`. A link inside it does not, because the node would resolve it.
     fn is_part_of(&self, bind: &Bind, root: &str) -> bool {
         let is_linked = self
             .client
             .sources
             .get(&bind.source)
             .is_some_and(|it| it.is_linked);
-        let is_separate = is_linked
-            || self.detached.contains(&bind.source)
-            || (bind.is_read_only && self.is_file(&bind.source));
+        let is_separate = is_linked || self.detached.contains(&bind.source);
         below(&bind.source, root).is_some_and(|rest| rest.is_empty() || !is_separate)
     }
 

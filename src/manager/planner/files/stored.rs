@@ -12,6 +12,7 @@ use flotilla_model::files::{
 use flotilla_model::{Availability, Caller, Digest, NodeId, Placement, TeamName};
 use flotilla_state::uploads;
 
+use super::copies::project_of;
 use crate::access::dedication::Dedication;
 use crate::scheduler::Pin;
 use crate::view::View;
@@ -56,7 +57,17 @@ impl Data {
             follows_edits: false,
             compared: None,
             pushes_edits: false,
+            known_data: Vec::new(),
         }
+    }
+
+    /// Returns true if this is another owner's copy of a whole project directory, such as that of a build with `docker run`. The
+    /// paths inside it still belong to the project.
+    pub(super) fn surrounds(&self, project: Option<&Project>) -> bool {
+        project.is_some_and(|it| {
+            it.name != self.origin.project
+                && paths::below(&it.directory, &self.origin.source).is_some()
+        })
     }
 }
 
@@ -124,6 +135,46 @@ pub fn data_for(view: &View<'_>, team: Option<&TeamName>, project: Option<&Proje
     }
     all.sort_by_key(|data| data.origin.project == project.name);
     all
+}
+
+/// Like [`data_for`], and also has the data of other projects at its paths in their other checkouts. `on_client` has the names and
+/// directories of those that the client has found.
+pub fn data_in_checkouts(
+    view: &View<'_>,
+    team: Option<&TeamName>,
+    project: Option<&Project>,
+    on_client: &BTreeSet<(String, String)>,
+) -> Vec<Data> {
+    let known = data_for(view, team, project);
+    let mut others = BTreeSet::from_iter(known.iter().map(|it| it.origin.project.as_str()));
+    others.retain(|name| !name.is_empty() && project.is_none_or(|own| own.name != *name));
+    let mut directories = on_client.clone();
+    for name in others {
+        let found = checkouts(view, name).into_iter();
+        directories.extend(found.map(|directory| (name.to_owned(), directory)));
+    }
+    let mut all = Vec::new();
+    for (name, directory) in &directories {
+        for data in known.iter().filter(|it| it.origin.project == *name) {
+            let mut there = data.clone();
+            there.origin.source = paths::clean(&paths::join(directory, &data.origin.path));
+            all.extend((there != *data).then_some(there));
+        }
+    }
+    all.extend(known);
+    all
+}
+
+/// Returns the directories from which a project's containers were created.
+fn checkouts(view: &View<'_>, project: &str) -> BTreeSet<String> {
+    let members = view
+        .inventory
+        .labelled(labels::COMPOSE_PROJECT, Some(project));
+    let projects = members.iter().filter_map(|it| project_of(it));
+    projects
+        .filter(|it| it.name == project)
+        .map(|it| it.directory)
+        .collect()
 }
 
 /// Fails if `docker volume rm` would delete a bound path's data on one of these nodes. On a single engine, no Docker command
@@ -310,6 +361,11 @@ pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
         .map(|data| StoredPath {
             name: data.volume,
             kind: StoredKind::Data,
+            checkouts: Vec::from_iter(checkouts(view, &data.origin.project)),
+            path: match data.origin.project.is_empty() {
+                true => String::new(),
+                false => data.origin.path,
+            },
             project: data.origin.project,
             source: data.origin.source,
             nodes: data.nodes.into_values().collect(),
@@ -323,6 +379,8 @@ pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
             kind: StoredKind::Upload,
             project: String::new(),
             source: upload.source.clone(),
+            path: String::new(),
+            checkouts: Vec::new(),
             nodes: upload
                 .nodes
                 .iter()

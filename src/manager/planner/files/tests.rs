@@ -14,10 +14,11 @@ use flotilla_state::uploads::UploadStep;
 use jiff::Timestamp;
 use serde_json::json;
 
+use super::copies::{check_current, check_service_bind};
 use super::placement::{data_pin, is_unrelated, project_paths};
 use super::seeding::{Seed, Update};
 use super::sources::{Facts, Survey};
-use super::stored::{Data, Item, check_volume_removal, may_need};
+use super::stored::{Data, Item, check_volume_removal, data_in_checkouts, may_need};
 use super::writes::may_be_written;
 use crate::view::testing::{self, World};
 
@@ -283,7 +284,7 @@ fn overlapping_paths_share_data_in_any_order() {
     case.check("/home/p/a:/x:ro", "Data ./a");
     case.check("/home/p/a/b:/x:ro", "Data ./a");
     case.check("/home/p/a/f:/x", "Data ./a");
-    case.check("/home/p/a/f:/x:ro", "Config ./a/f");
+    case.check("/home/p/a/f:/x:ro", "Data ./a");
     case.client.layout.writable.insert("/home/p/a/b".to_owned());
     case.check("/home/p/a/b:/x:ro", "Data ./a/b");
     case.check("/home/p/a:/x", "Data ./a, Data ./a/b");
@@ -299,7 +300,7 @@ fn stored_data_serves_an_inner_path_only_if_it_may_hold_its_data() {
             .client("/home/p/a", Directory)
     };
     new().check("/home/p/a:/x", "Data ., pinned");
-    new().check("/home/p/a:/x:ro", "Config ./a");
+    new().check("/home/p/a:/x:ro", "Data ., pinned");
     Case {
         detached: Some("/home/p/a"),
         ..new()
@@ -317,6 +318,84 @@ fn stored_data_serves_an_inner_path_only_if_it_may_hold_its_data() {
     foreign.data[0].origin.project.clear();
     foreign.check("/home/p/a:/x", "Data ./a");
     foreign.check("/home/p:/x", "Data ., pinned");
+}
+
+#[test]
+fn a_bind_inside_or_above_data_gets_it() {
+    let new = || {
+        Case::default()
+            .client("/home/p", Directory)
+            .client("/home/p/a", Directory)
+            .client("/home/p/a/f", File)
+            .client("/home/p/g", File)
+    };
+    let stored = new().stored("/home/p/a");
+    stored.check("/home/p/a/f:/x:ro", "Data ./a, pinned");
+    stored.check("/home/p:/x:ro", "Config ., Data ./a, pinned");
+    stored.check("/home/p/g:/x:ro", "Config ./g");
+    let plain = Case {
+        is_plain: true,
+        ..stored
+    };
+    plain.check("/home/p:/x:ro", "Config /home/p, Data ./a, pinned");
+    new()
+        .stored("/home/p/a")
+        .on_node("/home/p")
+        .check("/home/p:/x:ro", "Data ./a, pinned, compared");
+
+    let mut first = new();
+    first.client.layout.writable = ["/home/p/a", "/home/p/a/f", "/home/p/g"]
+        .map(str::to_owned)
+        .into();
+    first.check("/home/p:/x:ro", "Config ., Data ./a, File ./g");
+    first.survey.unreachable.insert("n2".to_owned());
+    first.check("/home/p:/x:ro", "error: unreachable node (n2)");
+}
+
+#[test]
+fn later_data_makes_a_copy_stale() {
+    for (source, is_stale) in [
+        ("/home/p", true),
+        ("/home/p/a", true),
+        ("/home/p/a/f", true),
+        ("/home/p/b", false),
+    ] {
+        let bind = format!("{source}:/x:ro");
+        let before = Case::default().client(source, Directory);
+        let after = Case::default()
+            .client(source, Directory)
+            .stored("/home/p/a");
+        let is_current = |case: &Case| {
+            let plan = case.with_facts(&bind, |facts| facts.plan(&case.survey).unwrap());
+            check_current("web", &plan.mounts, Some(&project()), &after.data).is_ok()
+        };
+        assert_eq!(is_current(&before), !is_stale, "{source}");
+        assert!(is_current(&after), "{source}");
+        let of_service = after.with_facts(&bind, |facts| {
+            check_service_bind(&facts.binds[0], facts.data)
+        });
+        assert_eq!(of_service.is_err(), is_stale, "{source}");
+    }
+}
+
+#[test]
+fn another_checkout_finds_a_projects_data() {
+    let mut world = World::swarm(&[Resources::ZERO; 2]);
+    let origin = Origin::new("/home/p/data", Some(&project()));
+    world.apply(Command::AddVolume {
+        spec: VolumeSpec {
+            labels: Some(origin.labels()),
+            ..VolumeSpec::plain(&origin.data_volume())
+        },
+        on: Some(testing::node(1)),
+        is_created: true,
+    });
+    for (name, expected) in [("p", "/ci/p/data /home/p/data"), ("q", "/home/p/data")] {
+        let on_client = [(name.to_owned(), "/ci/p".to_owned())].into();
+        let data = world.view(|view| data_in_checkouts(view, None, None, &on_client));
+        let sources = Vec::from_iter(data.into_iter().map(|it| it.origin.source));
+        assert_eq!(sources.join(" "), expected);
+    }
 }
 
 #[test]

@@ -20,6 +20,12 @@ pub struct StoredPath {
     pub project: String,
     /// The path on the machine of the client that first bound it.
     pub source: String,
+    /// The path relative to the project directory; empty without a project.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub path: String,
+    /// The project directories from which the project's containers were created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checkouts: Vec<String>,
     /// The nodes that store it; empty if the managers do.
     pub nodes: Vec<String>,
     /// The size of an upload.

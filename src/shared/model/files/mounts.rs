@@ -62,6 +62,9 @@ pub struct FileMount {
     /// The client's content is merged into the volume even if a container has written to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pushes_edits: bool,
+    /// For a copy: the volumes of the data inside or above it that existed when it was planned. Later data makes it stale.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub known_data: Vec<String>,
 }
 
 /// The client's path that a volume stands for.

@@ -55,6 +55,9 @@ pub struct Description {
     pub layout: Layout,
     /// The `deploy:` section of the container's service, unless it is unknown.
     pub deploy: Option<DeployKeys>,
+    /// For a container without a project: the names and directories of the projects that contain its sources.
+    #[serde(default)]
+    pub checkouts: BTreeSet<(String, String)>,
 }
 
 /// A path on the client's machine.

@@ -213,7 +213,12 @@ async fn start(
             .request
             .and_then(|id| proxy.manager.cluster().placement(id).cloned());
         if let Some(placement) = placement.filter(|_| host.is_up()) {
-            proxy.manager.files.before_start(&host, &placement).await?;
+            let files = &proxy.manager.files;
+            let takes_effect = !has_started && (last == "restart" || !container.state.is_up());
+            if placement.if_lost.has_files && takes_effect {
+                files.check_copies(&container, &placement).await?;
+            }
+            files.before_start(&host, &placement).await?;
             if placement.if_lost.socket.is_some() {
                 containers
                     .prepare_socket(&host, &placement, container.id)
