@@ -287,7 +287,8 @@ pub struct Settings {
 
     /// How long the stopped original of a rescheduled container is kept on its former node [default: 24h]
     ///
-    /// You can recover its logs and files during that time. With 0, it is removed as soon as the node returns.
+    /// You can recover its logs and files during that time. One with files of its own stays until you remove it. With
+    /// 0, every original is removed as soon as the node returns.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub keep_replaced: Option<String>,

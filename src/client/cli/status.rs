@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::Args;
 use flotilla_model::Availability;
 use flotilla_model::admin_api::{
-    ALERTS, Alerts, ManagerRole, Node, Resources, State, VOLUMES, VolumeStatus,
+    self, ALERTS, Alerts, ManagerRole, Node, Resources, State, VOLUMES, VolumeStatus,
 };
 use flotilla_model::parse::{age, pluralize};
 use flotilla_model::resources::{Kind, Memory};
@@ -20,6 +20,8 @@ use crate::node_table::aligned;
 
 /// The number of problems that fit on the screen.
 const SHOWN_PROBLEMS: usize = 15;
+/// The number of names that fit on a line.
+const SHOWN_CONTAINERS: usize = 3;
 
 /// The arguments of `flotilla status`.
 #[derive(Debug, Args)]
@@ -90,7 +92,11 @@ impl Report {
             ),
             ("Alerts", self.alerts.as_ref().map_or_else(unknown, alerts)),
         ];
-        aligned(&rows.map(|(title, text)| [title.to_owned(), text]), &[0, 1])
+        let rows = rows
+            .into_iter()
+            .chain(replaced(nodes).map(|it| ("Replaced", it)));
+        let rows: Vec<_> = rows.map(|(title, text)| [title.to_owned(), text]).collect();
+        aligned(&rows, &[0, 1])
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -184,6 +190,19 @@ fn nodes_text(nodes: &[Node]) -> String {
         }
     }
     text
+}
+
+/// Names the superseded containers, if there are any.
+fn replaced(nodes: &[Node]) -> Option<String> {
+    let all = nodes.iter().flat_map(|it| &it.superseded);
+    let containers = all.filter(|it| it.kind == admin_api::Kind::Container);
+    let names: Vec<_> = containers.map(|it| it.name.as_str()).collect();
+    let (shown, hidden) = names.split_at(names.len().min(SHOWN_CONTAINERS));
+    match hidden.len() {
+        _ if shown.is_empty() => None,
+        0 => Some(shown.join(", ")),
+        more => Some(format!("{} and {more} more", shown.join(", "))),
+    }
 }
 
 /// Describes the nodes that accept containers.

@@ -254,6 +254,9 @@ impl Cluster {
             Command::ForgetReplaced { node, request } => {
                 Ok(replaced::forget_replaced(self, node, request))
             }
+            Command::HoldReplaced { node, request } => {
+                Ok(replaced::hold_replaced(self, node, request))
+            }
             Command::BeginVolumeMove(new) => volume_moves::begin_volume_move(self, new),
             Command::AbortVolumeMove { id, why } => volume_moves::abort_volume_move(self, id, why),
             Command::EndVolumeMove { id } => Ok(volume_moves::end_volume_move(self, id)),

@@ -390,6 +390,13 @@ pub enum Command {
         /// The request that the container was created for.
         request: RequestId,
     },
+    /// Keeps a replaced container from expiring, because it has files that its replacement lacks.
+    HoldReplaced {
+        /// The node that keeps the container.
+        node: NodeId,
+        /// The request that the container was created for.
+        request: RequestId,
+    },
     /// Starts a volume move. The containers in `running` are stopped until it ends.
     BeginVolumeMove(VolumeMove),
     /// Aborts a volume move that is still copying.

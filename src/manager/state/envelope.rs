@@ -56,6 +56,8 @@ pub(crate) const FORWARDED_PORTS: u32 = 14;
 pub(crate) const LOST_VOLUMES: u32 = 14;
 /// The feature level that records checks of writable files.
 pub(crate) const FILE_CHECKS: u32 = 14;
+/// The feature level at which replaced containers with files stay, and those of failovers and exclusive ones are kept.
+pub(crate) const KEPT_FILES: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +125,8 @@ impl Command {
             FORWARDED_PORTS
         } else if matches!(self, Self::CheckFiles { .. }) {
             FILE_CHECKS
+        } else if matches!(self, Self::HoldReplaced { .. }) {
+            KEPT_FILES
         } else {
             1
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use flotilla_model::{NodeId, Placement};
 
 use crate::command::{Move, MoveReason};
+use crate::envelope::KEPT_FILES;
 use crate::tombstones::Tombstone;
 use crate::{Change, Cluster, DeferredJob, Refusal, moves, protection, tasks, volume_moves};
 
@@ -48,8 +49,10 @@ pub(super) fn promote(
             );
         }
         let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
+        let is_failover = because == MoveReason::Lost || cluster.is_down(from);
+        let keeps_originals = is_failover && cluster.feature_level() >= KEPT_FILES;
         // The containers leave as in a planned move even after a loss, because their node is fenced.
-        moves::replace_all(cluster, MoveReason::Planned, moves, false)?;
+        moves::replace_all(cluster, MoveReason::Planned, moves, keeps_originals)?;
         for request in replaced {
             if let Some(tombstone) = cluster.tombstone(request).cloned() {
                 let is_fenced = cluster.is_down(from);

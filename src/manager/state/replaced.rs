@@ -8,6 +8,7 @@ use flotilla_model::{ContainerId, NodeId, Placement, RequestId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::envelope::KEPT_FILES;
 use crate::refusal::Change;
 use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred};
 
@@ -23,6 +24,9 @@ pub struct Replaced {
     /// The time at which it was stopped and renamed. `None` until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
+    /// True if it has files of its own, and therefore does not expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
 }
 
 impl Cluster {
@@ -41,12 +45,11 @@ impl Cluster {
     }
 }
 
-/// Records that a container that leaves its node is to be kept there. An exclusive container is removed instead: a delayed
-/// start request could make it run beside its replacement.
+/// Records that a container that leaves its node is to be kept there.
 pub(super) fn keep_replaced(cluster: &mut Cluster, placement: &Placement) {
     let is_wanted = cluster.feature_level() >= SAFE_MOVES
         && !cluster.policy().keep_replaced.is_zero()
-        && placement.if_lost.exclusive.is_none();
+        && (placement.if_lost.exclusive.is_none() || cluster.feature_level() >= KEPT_FILES);
     if let Some(container) = placement.container.filter(|_| is_wanted) {
         let node = placement.node;
         let request = placement.request;
@@ -55,6 +58,7 @@ pub(super) fn keep_replaced(cluster: &mut Cluster, placement: &Placement) {
             request,
             container,
             since: None,
+            is_held: false,
         };
         cluster.replaced.insert((node, request), record);
     }
@@ -68,6 +72,15 @@ pub(super) fn begin_retention(cluster: &mut Cluster, node: NodeId, request: Requ
     record.since.get_or_insert(cluster.now);
     cluster.replaced.insert((node, request), record);
     true
+}
+
+/// Keeps a replaced container from expiring.
+pub(super) fn hold_replaced(cluster: &mut Cluster, node: NodeId, request: RequestId) -> Change {
+    if let Some(mut record) = cluster.replaced(node, request).copied() {
+        record.is_held = true;
+        cluster.replaced.insert((node, request), record);
+    }
+    Change::Node(node)
 }
 
 /// Deletes the record. If the container still exists, nothing removes it any more.

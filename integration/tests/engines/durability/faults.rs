@@ -272,6 +272,12 @@ fn move_to_damaged_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
         .lines()
         .any(|it| it == name)
     {
+        // The original of that failover keeps the volume if it has files of its own.
+        let originals =
+            format!("ps -aq --filter label=com.flotilla.superseded --filter volume={name}");
+        for original in (scene.cluster.client()).docker(&originals)?.lines() {
+            (scene.cluster.client()).docker(&format!("rm {original}"))?;
+        }
         (scene.cluster.client()).docker(&format!("volume rm {}/{name}", standby.name()))?;
     }
     damage(standby, "copies", target.database())?;

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::Lab;
+use integration::wait;
 
 use super::{
     HOSTNAME_SERVER, MOVE_TIMEOUT, SETTLE_TIMEOUT, answers, free_port, host_of, running,
@@ -79,11 +80,30 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     cluster.ok(&format!("cp {kept}:/note {}", copy.display()))?;
     ensure!(std::fs::read_to_string(&copy)?.trim() == note);
 
-    // A container that a user has started does not expire.
+    cluster.ok("container prune -f")?;
+    cluster.assert_output(all, &format!("{kept}-2 exited\n{kept} exited"))?;
+
+    // A container that a user has started does not expire. Nor does one with files of its own.
     cluster.ok(&format!("start {kept}-2"))?;
     cluster.flotilla("settings keep-replaced=1s")?.ok()?;
-    cluster.wait_for_output(all, &format!("{kept}-2 running"), SETTLE_TIMEOUT)?;
-    cluster.ok(&format!("rm -f {kept}-2"))?;
+    wait::until_true("the alert", MOVE_TIMEOUT, || {
+        let status = cluster.flotilla("status")?.stdout;
+        Ok(status.contains(&format!("container {kept} on {} has files", host.name())))
+    })?;
+    cluster.assert_output(all, &format!("{kept}-2 running\n{kept} exited"))?;
+    cluster.ok(&format!("rm -f {kept}-2 {kept}"))?;
+
+    // Temporary files and mount points do not keep a container.
+    cluster.ok(
+        "run -d --name scratch --restart always --stop-signal KILL --tmpfs /scratch busybox \
+         sh -c 'touch /tmp/file; exec sleep 6000'",
+    )?;
+    let third = host_of(lab, &cluster, "scratch")?.name();
+    cluster
+        .flotilla(&format!("node drain --wait {third}"))?
+        .ok()?;
+    cluster.wait_for_output("ps -a --format {{.Names}}", "scratch", SETTLE_TIMEOUT)?;
+    cluster.ok("rm -f scratch")?;
     cluster.assert_output("ps -aq", "")
 }
 

@@ -77,7 +77,7 @@ pub(crate) fn partition(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 pub(crate) fn killed_writer(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let host = lab.host(0);
     cluster.ok("volume create --label com.flotilla.replica=1s --label com.flotilla.failover=auto host1/data")?;
-    let script = "for n in $(seq 10); do while sleep 2; do echo $n >>/v/file; done & done; wait";
+    let script = "echo on $HOSTNAME; for n in $(seq 10); do while sleep 2; do echo $n >>/v/file; done & done; wait";
     let id = cluster.ok(&format!(
         "run -d --restart always -v data:/v busybox sh -c '{script}'"
     ))?;
@@ -98,6 +98,12 @@ pub(crate) fn killed_writer(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         Ok(host.ps(&["-q", "-f", "volume=data"])?.is_empty())
     })?;
     ensure!(size()? == before, "the former writer resumed");
+    // Its log is still there.
+    let kept = "ps -aq --filter label=com.flotilla.superseded";
+    let kept = wait::until("the former writer to be kept", TIMEOUT, || {
+        Ok(Some(cluster.ok(kept)?).filter(|it| !it.is_empty()))
+    })?;
+    contains(&cluster.ok(&format!("logs {kept}"))?, &id[..12])?;
     // The writes that the failover has lost can be read, but not changed.
     let old = "run --rm -v host1/data:/old busybox";
     ensure!(cluster.ok(&format!("{old} stat -c %s /old/file"))? == before.trim());

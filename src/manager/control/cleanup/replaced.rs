@@ -6,16 +6,19 @@
 //! | the engine stops the container, clears its restart policy and disconnects it from the cluster's networks | repeated |
 //! | the engine renames it to `NAME.superseded` | the name shows that the steps above are done |
 //! | commit: the retention time begins | the next leader waits for the rest of it |
-//! | the engine removes it, but not its volumes | repeated |
+//! | the engine removes it, but not its volumes; or, if it has files of its own, commit that it is held | repeated |
 //!
-//! **Invariant**: a container that a user has started or renamed through the cluster is never removed.
+//! **Invariant**: a container that a user has started or renamed through the cluster is never removed. Nor is one
+//! whose changes could not be read.
 
 use std::time::Duration;
 
+use api_compat::extensions::{labels, values};
 use api_compat::json::view::View as Json;
 use flotilla_engine::Host;
 use flotilla_model::inventory::{Container, superseded};
 use flotilla_model::{ContainerId, RequestId};
+use flotilla_planner::files::layer_changes;
 use flotilla_state::{Command, Refusal};
 
 use super::Cleanup;
@@ -25,12 +28,16 @@ use crate::job_error::JobError;
 
 /// Timeout for one request that does not wait for the container's process.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for listing a container's changes, for which an engine may compare all its files.
+const CHANGES_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// What an engine reports about a replaced container.
 struct Inspected {
     name: String,
     /// False if it never ran, is being removed, or was created with `--rm`.
     can_be_kept: bool,
+    /// True if its label makes it exclusive.
+    is_exclusive: bool,
     /// The names of the cluster's networks that it is connected to.
     networks: Vec<String>,
 }
@@ -86,14 +93,18 @@ impl Cleanup {
             host.change(id).await.finish(None).await;
             return Ok(());
         }
-        match disable(host, id, &seen, is_graceful).await {
-            Ok(()) => self.rename_superseded(host, id, name).await,
-            Err(error) => self.forget_if_gone(id, error),
+        if let Err(error) = disable(host, id, &seen, is_graceful).await {
+            return self.forget_if_gone(id, error);
         }
+        // A delayed start request could make it run beside its replacement. Only its files are worth that risk.
+        if seen.is_exclusive && matches!(has_own_files(host, id).await, Ok(false)) {
+            return self.remove_container(host, id, true).await;
+        }
+        self.rename_superseded(host, id, name).await
     }
 
-    /// Removes an expired retained container, drops the record of a missing one, or disconnects it from networks that
-    /// it has since joined.
+    /// Removes or holds an expired retained container, drops the record of a missing one, or disconnects it from
+    /// networks that it has since joined.
     pub(crate) async fn check_replaced(
         &self,
         host: &Host,
@@ -119,7 +130,26 @@ impl Cleanup {
             Err(error) => self.forget_if_gone(id, error)?,
             // It was renamed on its engine.
             Ok(seen) if has_expired && superseded::name_without_suffix(&seen.name).is_none() => {}
-            Ok(_) if has_expired => self.remove_container(host, id, false).await?,
+            Ok(_) if has_expired => {
+                if has_own_files(host, id).await? {
+                    self.core
+                        .commit(Command::HoldReplaced { node, request })
+                        .await?;
+                    return Ok(());
+                }
+                // A user may also have taken it over while its changes were read.
+                if self
+                    .core
+                    .term()
+                    .log
+                    .expected()
+                    .replaced(node, request)
+                    .is_none()
+                {
+                    return Ok(());
+                }
+                self.remove_container(host, id, false).await?;
+            }
             Ok(seen) => {
                 let change = host.change(id).await;
                 let disconnected = disconnect(host, id, &seen.networks).await;
@@ -150,16 +180,22 @@ impl Cleanup {
     }
 
     /// Removes the retained containers that mount a volume that is being removed. Tries all, and returns the first error.
+    /// Those with files of their own stay, and their names are returned.
     pub(crate) async fn remove_kept_users(
         &self,
         host: &Host,
         volume: &str,
-    ) -> Result<(), JobError> {
+    ) -> Result<Vec<String>, JobError> {
         let mut result = Ok(());
+        let mut spared = Vec::new();
         for user in self.core.view(|view| view.kept_users(host.info.id, volume)) {
-            result = result.and(self.remove_container(host, user.id, true).await);
+            match has_own_files(host, user.id).await {
+                Ok(true) => spared.push(user.name()),
+                Ok(false) => result = result.and(self.remove_container(host, user.id, true).await),
+                Err(error) => result = result.and(self.forget_if_gone(user.id, error)),
+            }
         }
-        result
+        result.map(|()| spared)
     }
 
     /// Drops a container from the inventory if the error means that it is gone. Returns any other error.
@@ -183,6 +219,9 @@ async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, flotilla_eng
     let auto_remove = root
         .at(&["HostConfig", "AutoRemove"])
         .and_then(|it| it.bool());
+    let exclusive = root
+        .at(&["Config", "Labels"])
+        .and_then(|all| all.get(labels::EXCLUSIVE)?.str());
     let networks = root.at(&["NetworkSettings", "Networks"]);
     let networks = networks
         .iter()
@@ -196,8 +235,19 @@ async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, flotilla_eng
         name: root.text_of("Name").trim_start_matches('/').to_owned(),
         can_be_kept: auto_remove != Some(true)
             && !matches!(status.as_deref(), Some("created" | "removing" | "dead")),
+        is_exclusive: exclusive.is_some_and(|it| values::boolean(&it) == Some(true)),
         networks: networks.collect(),
     })
+}
+
+/// Returns true if a container's writable layer has files that may be data.
+async fn has_own_files(host: &Host, id: ContainerId) -> Result<bool, flotilla_engine::Error> {
+    let inspect = host.within(TIMEOUT, host.inspect_container(&id)).await?;
+    let changes = host
+        .within(CHANGES_TIMEOUT, host.container_changes(&id))
+        .await?;
+    layer_changes::has_own_files(&changes, &inspect)
+        .map_err(|why| host.client.invalid_response(why))
 }
 
 /// Stops a container so that it does not start with its engine, and holds no network of the cluster.

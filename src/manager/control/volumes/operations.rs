@@ -323,7 +323,14 @@ impl Volumes {
             for host in &up {
                 // If one is left, its engine refuses the removal.
                 let result = self.cleanup.remove_kept_users(host, name).await;
-                log_if_failed(host, &name, &result);
+                if let Some(user) = result.as_ref().ok().and_then(|spared| spared.first()) {
+                    outcome = Err(Error::Conflict(format!(
+                        "remove {name}: volume is in use - [{user}]: that container has files that its replacement \
+                         lacks, and `docker rm {user}` deletes them"
+                    )));
+                    continue;
+                }
+                log_if_failed(host, &name, &result.map(drop));
                 let released = Box::pin(holders::release(host, name)).await;
                 log_if_failed(host, &name, &released.map_err(JobError::from));
                 match host

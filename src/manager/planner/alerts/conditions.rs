@@ -14,9 +14,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     BACKUP_STALE, CERTIFICATE_EXPIRING, CONTAINER_LOOP, CRASH_LOOP, Condition, DISK_FILLING,
-    KEYS_EXPOSED, MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL, QUORUM_AT_RISK,
-    REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, STATE_NOT_SAVED, TASK_PENDING,
-    UPDATE_PAUSED, VOLUME_PROBLEM,
+    FILES_LEFT_BEHIND, KEYS_EXPOSED, MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL,
+    QUORUM_AT_RISK, REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, STATE_NOT_SAVED,
+    TASK_PENDING, UPDATE_PAUSED, VOLUME_PROBLEM,
 };
 use crate::access::suspension;
 use crate::view::View;
@@ -74,6 +74,7 @@ pub fn conditions(view: &View<'_>, facts: &Facts) -> Vec<Condition> {
         findings.service(service, facts.pending.get(&service.id));
     }
     findings.containers(&facts.oom_kills);
+    findings.originals();
     facts.volumes.iter().for_each(|it| findings.volume(it));
     findings.certificates(&facts.certificates);
     findings.credentials();
@@ -275,6 +276,22 @@ impl Findings<'_> {
                 view.node_name(kill.node)
             );
             self.add(OOM_KILL, (kind, &kill.name), &message);
+        }
+    }
+
+    fn originals(&mut self) {
+        let view = self.view;
+        let nodes = view.cluster.nodes();
+        let records = nodes.flat_map(|node| view.cluster.replaced_on(node.id));
+        let held = records.filter(|record| record.is_held);
+        for container in held.filter_map(|record| view.inventory.get(&record.container)) {
+            let name = container.name();
+            let message = format!(
+                "container {name} on {} has files that its replacement lacks: list them with `docker diff`, and save \
+                 them with `docker cp`; `docker rm` then deletes them",
+                container.host.name
+            );
+            self.add(FILES_LEFT_BEHIND, ("container", &name), &message);
         }
     }
 

@@ -43,9 +43,10 @@ pub(super) fn retention(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut waits = Vec::new();
     for record in view.cluster.replaced_on(node) {
-        let Some(remaining) = view.expires_in(record) else {
+        if record.since.is_none() {
             continue;
-        };
+        }
+        let remaining = view.expires_in(record).unwrap_or(MAX_REQUEUE_DELAY);
         let seen = view.inventory.get(&record.container);
         match remaining.is_zero() || seen.is_none_or(|seen| !seen.networks.is_empty()) {
             true => actions.push(Action::Run(node, Job::CheckReplaced(record.request))),

@@ -536,6 +536,12 @@ fn a_replaced_container_is_checked_when_it_expires_or_disappears() {
         world.now = Timestamp::from_second(100 + age).expect("a time");
         assert_eq!(world.action_names(key), expected, "after {age} s");
     }
+    world.apply(Command::HoldReplaced {
+        node: node(1),
+        request: request(1),
+    });
+    world.now = Timestamp::from_second(1_000_000).expect("a time");
+    assert_eq!(world.action_names(key), "Requeue", "it has files");
     world.inventory.remove(&container(1));
     assert_eq!(world.action_names(key), "CheckReplaced");
 }

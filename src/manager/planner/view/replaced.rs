@@ -14,6 +14,8 @@ use crate::view::overlay;
 /// The time for which a kept container that gets another name on its engine is renamed back. A rename that was sent
 /// before the move may still arrive.
 const LATE_RENAME_WINDOW: Duration = Duration::from_mins(10);
+/// The number of held originals at which a container is no longer rescheduled. That bounds them without deleting one.
+const MAX_HELD_ORIGINALS: usize = 10;
 
 impl View<'_> {
     /// Returns the record of a container that is kept after its replacement, or `None` if a user has taken it over.
@@ -29,10 +31,26 @@ impl View<'_> {
         since.is_some_and(|since| age(self, since) < LATE_RENAME_WINDOW)
     }
 
-    /// Returns the time until a kept container is removed, or `None` if it has not been stopped yet.
+    /// Returns the time until a kept container is removed, or `None` if it is held or has not been stopped yet.
     pub fn expires_in(&self, record: &Replaced) -> Option<Duration> {
-        let age = age(self, record.since?);
+        let age = age(self, record.since.filter(|_| !record.is_held)?);
         Some(self.policy().keep_replaced.saturating_sub(age))
+    }
+
+    /// Returns why a container must not leave another original behind.
+    pub(crate) fn too_many_originals(&self, placement: &Placement) -> Option<String> {
+        let originals = placement
+            .past
+            .iter()
+            .filter_map(|id| self.inventory.get(id));
+        let held = originals.filter(|it| self.kept(it).is_some_and(|record| record.is_held));
+        let count = held.count();
+        (count >= MAX_HELD_ORIGINALS).then(|| {
+            format!(
+                "it has left files behind in {count} superseded containers: copy what you need from those that \
+                 `flotilla status` names, and remove them"
+            )
+        })
     }
 
     /// Returns the kept containers of a node that mount a volume.

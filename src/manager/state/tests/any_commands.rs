@@ -121,6 +121,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => id().prop_map(|request| Command::ConfirmMove { request }),
         3 => id().prop_map(|request| Command::CancelMove { request }),
         1 => (on(), id()).prop_map(|(node, request)| Command::ForgetReplaced { node, request }),
+        1 => (on(), id()).prop_map(|(node, request)| Command::HoldReplaced { node, request }),
         1 => id().prop_map(|request| Command::ForgetTombstone { request }),
         1 => (id(), 0u8..12, on()).prop_map(|(request, number, node)| Command::Supersede {
             request, container: container(number), node, name: "c0".to_owned()

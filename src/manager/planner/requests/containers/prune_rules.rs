@@ -2,7 +2,7 @@
 //!
 //! To its engine, an exclusive container waiting for the cluster to restart it looks like any stopped container. A
 //! filter cannot protect it: an engine keeps only containers that have *all* `label!` labels, so adding one would
-//! weaken the client's.
+//! weaken the client's. The same holds for a superseded container, which may have the only copy of its files.
 //!
 //! **Invariant**: all other rules match the engine's (moby `daemon/prune.go`).
 
@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use api_compat::extensions::internal_objects::is_switch;
 use api_compat::extensions::labels;
 use api_compat::protocol::filters::Filters;
+use flotilla_model::inventory::superseded;
 use flotilla_model::{NodeId, Placement, RequestId, TeamName};
 use flotilla_state::Cluster;
 use flotilla_state::volume_moves::waits_for_volumes;
@@ -46,6 +47,17 @@ impl Stopped {
             || placement.is_some_and(|placement| may_be_started(placement))
     }
 
+    /// Returns true if the container on this node is superseded, or is about to be kept as such.
+    pub fn is_superseded(&self, cluster: &Cluster, node: NodeId) -> bool {
+        let request = self.label(labels::ID).and_then(|id| id.parse().ok());
+        request.is_some_and(|request: RequestId| {
+            let mut names = self.names.iter().flatten();
+            let is_renamed = names.any(|name| superseded::name_without_suffix(name).is_some());
+            cluster.replaced(node, request).is_some()
+                || (is_renamed && cluster.placement(request).is_none())
+        })
+    }
+
     /// Returns true if the container is the team's, and is not stopped only for a move.
     pub fn is_prunable_by(&self, cluster: &Cluster, team: &TeamName) -> bool {
         let Ok(id) = self.id.parse() else {
@@ -74,10 +86,11 @@ impl Stopped {
     }
 }
 
-/// Returns true if the node may have containers that the cluster will restart.
+/// Returns true if the node may have containers that the cluster will restart, or keeps after a move.
 pub fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
     let mut placements = cluster.placements_on(node);
     placements.any(|placement| may_be_started(placement))
+        || cluster.replaced_on(node).next().is_some()
 }
 
 fn may_be_started(placement: &Placement) -> bool {
@@ -89,7 +102,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::view::testing::World;
+    use crate::view::testing::{World, node};
 
     #[test]
     fn filters_match_as_on_an_engine() {
@@ -108,6 +121,24 @@ mod tests {
         check(r#"{"label":["of=db"]}"#, None, false);
         check(r#"{"label!":["keep"]}"#, None, false);
         check(r#"{"label!":["keep","other"]}"#, None, true);
+    }
+
+    #[test]
+    fn superseded_containers_are_recognised() {
+        let mut world = World::with_teams(1);
+        world.starts_for("shop", 1, 1, "own.superseded", json!({}));
+        for (name, number, expected) in [
+            ("/web.superseded", 2, true),
+            ("/web.superseded-2", 2, true),
+            ("/web", 2, false),
+            ("/own.superseded", 1, false),
+        ] {
+            let request = RequestId::from_bytes([number; 16]);
+            let listed = json!({"Names": [name], "Labels": {labels::ID: request}});
+            let stopped: Stopped = serde_json::from_value(listed).expect("a container");
+            let found = stopped.is_superseded(&world.cluster, node(1));
+            assert_eq!(found, expected, "{name}");
+        }
     }
 
     #[test]

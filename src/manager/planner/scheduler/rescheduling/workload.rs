@@ -287,6 +287,11 @@ impl Scheduler {
                         "it was started with --rm, so it is removed when it stops".to_owned()
                     })
                 })
+                .or_else(|| {
+                    // Holding it back would keep its volume from failing over.
+                    view.too_many_originals(placement)
+                        .filter(|_| !plan.is_for_standbys())
+                })
                 .or_else(|| plan.wait_reason(view, placement)),
             lacks: match plan.because {
                 _ if waits_for_deploy(placement, plan.because) => {

@@ -1,7 +1,7 @@
 //! `POST /containers/prune`: each engine prunes its own containers, and the results are summed.
 //!
-//! For a team, and on a node with containers that the cluster will restart, the manager removes containers individually
-//! (`requests::containers::prune_rules`).
+//! For a team, and on a node with containers that the cluster will restart or keeps, the manager removes containers
+//! individually (`requests::containers::prune_rules`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,6 +91,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
             || may_prune_check
             || needs_manual_prune(&cluster, host.info.id)
             || has_stopped_switch(host.info.id)
+            || has_superseded(proxy, host.info.id)
     });
     let until = if manual.is_empty() {
         None
@@ -128,6 +129,12 @@ fn parse_until(wanted: &Filters) -> Result<Option<Timestamp>, ApiError> {
     }
 }
 
+fn has_superseded(proxy: &Proxy, node: NodeId) -> bool {
+    proxy
+        .manager
+        .view(|view| !view.inventory.superseded_on(&node).is_empty())
+}
+
 /// Returns true if a listed container has the label of disk checks, which it can inherit from an image.
 fn has_user_with_check_label(proxy: &Proxy) -> bool {
     let inventory = proxy.fleet.inventory.read();
@@ -155,7 +162,7 @@ fn switches_on(proxy: &Proxy, hosts: &[Arc<Host>]) -> Vec<Arc<Container>> {
     })
 }
 
-/// Prunes a node as its engine would, but keeps containers that the cluster will restart.
+/// Prunes a node as its engine would, but keeps superseded containers and those that the cluster will restart.
 async fn prune_one_by_one(
     proxy: &Proxy,
     host: Arc<Host>,
@@ -191,6 +198,7 @@ async fn remove_stopped(
         let cluster = proxy.manager.cluster();
         if !container.is_wanted(wanted, until)
             || container.will_restart(&cluster)
+            || container.is_superseded(&cluster, host.info.id)
             || caller
                 .team
                 .as_ref()
