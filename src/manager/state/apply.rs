@@ -398,6 +398,9 @@ impl Cluster {
                 origin,
             } => Ok(uploads::set_written(self, volume, node, origin)),
             Command::CheckFiles { request, run } => uploads::note_check(self, request, run),
+            Command::StepRecovery { service, from, to } => {
+                Ok(crate::restored::step(self, service, from, to))
+            }
             Command::StepTasks {
                 service,
                 tasks_created,

@@ -792,6 +792,15 @@ pub enum Command {
         /// The run that had begun before the check.
         run: u32,
     },
+    /// Moves a service to its next stage after a restore. Has no effect if it is no longer in the expected one.
+    StepRecovery {
+        /// The service.
+        service: ServiceId,
+        /// The expected stage.
+        from: flotilla_model::ServiceRecovery,
+        /// The next stage. `None` ends the recovery.
+        to: Option<flotilla_model::ServiceRecovery>,
+    },
     /// Applies task transitions of a service, atomically.
     StepTasks {
         /// The service.

@@ -58,6 +58,8 @@ pub(crate) const LOST_VOLUMES: u32 = 14;
 pub(crate) const FILE_CHECKS: u32 = 14;
 /// The feature level at which replaced containers with files stay, and those of failovers and exclusive ones are kept.
 pub(crate) const KEPT_FILES: u32 = 14;
+/// The feature level that pauses services after a restore.
+const PAUSED_SERVICES: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +129,8 @@ impl Command {
             FILE_CHECKS
         } else if matches!(self, Self::HoldReplaced { .. }) {
             KEPT_FILES
+        } else if matches!(self, Self::StepRecovery { .. }) {
+            PAUSED_SERVICES
         } else {
             1
         }

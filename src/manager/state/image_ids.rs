@@ -93,6 +93,7 @@ mod tests {
                 image: ids.next().expect("an id"),
                 alternate_ids: ids.collect::<BTreeSet<_>>(),
                 at: Timestamp::UNIX_EPOCH,
+                is_restored: false,
             }
         };
         let all: Vec<_> = tags.split_whitespace().map(tag).collect();

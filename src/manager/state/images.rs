@@ -32,10 +32,21 @@ pub(super) fn point_tag(cluster: &mut Cluster, name: String, image: String) -> C
             image,
             alternate_ids: BTreeSet::new(),
             at: cluster.now,
+            is_restored: false,
         };
         put_tag(cluster, tag);
+    } else if cluster.tags.get(&name).is_some_and(|tag| tag.is_restored) {
+        set_restored(cluster, &name, false);
     }
     Change::Tag(name)
+}
+
+/// Sets whether the record of a tag is from before a restore.
+pub(super) fn set_restored(cluster: &mut Cluster, name: &str, is_restored: bool) {
+    if let Some(mut tag) = cluster.tags.get(name).map(|tag| Tag::clone(tag)) {
+        tag.is_restored = is_restored;
+        put_tag(cluster, tag);
+    }
 }
 
 pub(super) fn add_alternate_id(
@@ -82,6 +93,8 @@ pub struct ImageObservation<'a> {
 ///
 /// The tag's recorded image wins while a ready node has it (`is_held` is called with each of its IDs). Otherwise the
 /// image that most nodes have under the name wins, then the newest, then the one with the smallest ID.
+///
+/// A restored record only breaks ties: the newest image that a node has under the name wins.
 pub fn resolve_image<'a>(
     tag: Option<&'a Tag>,
     seen: &[ImageObservation<'a>],
@@ -90,6 +103,13 @@ pub fn resolve_image<'a>(
     // A name that no node has was removed, even if the cluster did not record that.
     if seen.is_empty() {
         return None;
+    }
+    if let Some(tag) = tag.filter(|tag| tag.is_restored) {
+        let is_recorded = |image: &str| tag.ids().any(|id| id == image);
+        let newest = seen
+            .iter()
+            .max_by_key(|it| (it.created, is_recorded(it.image), Reverse(it.image)));
+        return newest.map(|it| it.image);
     }
     if let Some(tag) = tag.filter(|tag| tag.ids().any(is_held)) {
         return Some(&tag.image);
@@ -111,15 +131,17 @@ mod tests {
     use jiff::Timestamp;
     use proptest::prelude::*;
 
-    /// Parses `a+x`: a tag for image `a` with the alternate ID `x`. Returns `None` for empty text.
+    /// Parses `a+x`: a tag for image `a` with the alternate ID `x`. A final `?` marks it as restored. Returns `None` for
+    /// empty text.
     fn tag(text: &str) -> Option<Tag> {
-        let mut ids = text.split('+').filter(|id| !id.is_empty());
+        let mut ids = text.split(['+', '?']).filter(|id| !id.is_empty());
         Some(Tag {
             realm: Realm,
             name: "it:1".to_owned(),
             image: ids.next()?.to_owned(),
             alternate_ids: ids.map(str::to_owned).collect(),
             at: Timestamp::UNIX_EPOCH,
+            is_restored: text.ends_with('?'),
         })
     }
 
@@ -152,6 +174,13 @@ mod tests {
         check("", "a@1 b@9 a@1", "a b", "a");
         check("", "a@1 b@9", "a b", "b");
         check("", "b@1 a@1", "a b", "a");
+        // The record is from a backup. The tag has moved since, also to an older image, and some nodes may have missed that.
+        check("a?", "b@9", "a b", "b");
+        check("a?", "b@0", "a b", "b");
+        check("a?", "a@1 a@1 b@9", "a b", "b");
+        // It has not moved.
+        check("b?", "a@1 a@1 b@9", "a b", "b");
+        check("b?", "a@1 b@1", "a b", "b");
         // No node has the name, so it was removed.
         check("a", "", "a", "");
         check("", "", "", "");

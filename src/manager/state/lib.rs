@@ -49,6 +49,7 @@ mod refusal;
 mod removals;
 mod replaced;
 mod restarts;
+mod restored;
 mod rotation;
 mod routed_containers;
 pub mod service_addresses;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::projects::pre_deploy;
 use crate::refusal::{Change, Refusal};
 use crate::task_ports::TaskPort;
-use crate::{Cluster, SAFE_MOVES, SAFE_UPDATES, files, removals, rotation, tasks};
+use crate::{Cluster, SAFE_MOVES, SAFE_UPDATES, files, removals, restored, rotation, tasks};
 
 /// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +92,11 @@ impl Cluster {
     /// Returns the service with this ID.
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
         self.services.get(&id)
+    }
+
+    /// Returns true if the service with this ID was removed recently.
+    pub fn has_removed_service(&self, id: ServiceId) -> bool {
+        self.removed_services.contains_key(&id)
     }
 
     /// Returns the service with this name.
@@ -303,6 +308,7 @@ pub(super) fn add_service(
             tasks_created: 0,
             task_ports: Vec::new(),
             team,
+            recovery: None,
         },
     );
     pre_deploy::require(cluster, id);
@@ -321,7 +327,11 @@ pub(super) fn deploy(
     let is_rollback = matches!(change, ServiceChange::Rollback { .. });
     let spec_version = |cluster: &Cluster| cluster.service(id).map(|service| service.spec.version);
     let before = spec_version(cluster);
+    let resumes = restored::confirms_spec(&change);
     let changed = update_service(cluster, id, version, change)?;
+    if resumes {
+        restored::resume(cluster, id);
+    }
     if is_rollback && spec_version(cluster) != before {
         pre_deploy::cancel(cluster, id);
     } else if is_needed {

@@ -90,8 +90,8 @@ pub use scale_spec::{Measure, ScaleSpec, ScaleSpecError};
 pub use scaling::{Scaling, with_replicas};
 pub use sealed::Sealed;
 pub use service::{
-    Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, TaskMove, Traffic, Update,
-    UpdateState, VersionedSpec,
+    Attempts, JoinedNetwork, Service, ServicePort, ServiceRecovery, SwarmMode, Task, TaskMove,
+    Traffic, Update, UpdateState, VersionedSpec,
 };
 pub use service_file::ServiceFile;
 pub use socket::{SocketRole, SocketScope};

@@ -100,6 +100,21 @@ pub struct Service {
     /// The team that owns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<TeamName>,
+    /// Set after a restore of the managers, while its spec may be older than its tasks. It gets no new tasks then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<ServiceRecovery>,
+}
+
+/// The stage of a service after a restore of the managers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceRecovery {
+    /// Not all nodes have listed their containers yet.
+    Unchecked,
+    /// Its tasks have changed since the backup. They keep running until a user deploys the service.
+    Paused,
+    /// A user has deployed it, and the tasks that are newer than the backup are being stopped.
+    Resuming,
 }
 
 impl Service {

@@ -22,6 +22,9 @@ pub struct Tag {
     pub alternate_ids: BTreeSet<String>,
     /// The time of the last move.
     pub at: Timestamp,
+    /// The record is from before a restore of the managers, so the tag may have moved since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 impl Tag {

@@ -101,9 +101,11 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     wait_for_starts(cluster, 1)?;
     wait_for_copy(&manager, "data")?;
     wait_for_copy(&manager, "plain")?;
+    build_release(cluster, "first")?;
     cluster
         .flotilla(&format!("backup {}", backup.display()))?
         .ok()?;
+    build_release(cluster, "second")?;
 
     lab.host(0).power_off()?;
     wait_for(&manager, "data", "the advice", |it| {
@@ -132,6 +134,14 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         })?;
         wait_for_copy(&cluster.manager.unix(), volume)?;
     }
+    cluster.assert_output("run --rm release", "second")?;
+    // The service's task is newer than the backup, and stays until a user chooses a spec.
+    let resume = "service update --force db";
+    wait::until("the paused service", TIMEOUT, || {
+        contains(&cluster.flotilla("status --all")?.stdout, resume).map(Some)
+    })?;
+    wait_for_starts(cluster, 2)?;
+    cluster.ok(&format!("{resume} --detach --no-resolve-image"))?;
     wait_for_starts(cluster, 3)?;
     cluster.wait_for_output("exec app ls /v", "new", TIMEOUT)?;
     ensure!(in_volume(cluster, "plain", "ls")? == "new");
@@ -429,6 +439,14 @@ pub(crate) fn total_loss(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let query = ["psql", "-Atc", "select id from orders"];
     ensure!(in_task(cluster.docker(), "shop_db", &query)? == "42");
     cluster.flotilla("volume backup shop_data")?.ok().map(drop)
+}
+
+/// Builds the image `release`, which prints this word.
+fn build_release(cluster: &Cluster, word: &str) -> Result<()> {
+    let file = format!("FROM busybox\nCMD echo {word}\n");
+    let build = ["build", "-t", "release", "-"];
+    let built = cluster.docker().run_with(&build, file.as_bytes())?;
+    built.ok().map(drop)
 }
 
 /// Replaces the manager, which has ended, with one from a backup. Waits for this many ready nodes.

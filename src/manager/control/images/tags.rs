@@ -101,7 +101,7 @@ impl Images {
         };
         let cluster = self.core.cluster();
         let known = cluster.tag(&tag);
-        if known.is_some_and(|known| known.ids().any(|id| id == image)) {
+        if known.is_some_and(|known| !known.is_restored && known.ids().any(|id| id == image)) {
             return Ok(());
         }
         let image = image.to_owned();
@@ -157,7 +157,8 @@ impl Images {
         before: Option<Arc<Tag>>,
         caller: &Caller,
     ) -> Result<(), Error> {
-        match (before, tag_name(tag)) {
+        // A restored record may name an image from which the tag had long moved.
+        match (before.filter(|it| !it.is_restored), tag_name(tag)) {
             (Some(before), _) => self.point_tag(tag, &before.image, caller).await,
             (None, Some(tag)) => {
                 let dropped = self.commit_tag(Command::DropTag { tag }, caller).await;

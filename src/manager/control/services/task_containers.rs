@@ -54,8 +54,13 @@ impl Services {
         host: &Host,
         id: ContainerId,
     ) -> Result<(), JobError> {
-        self.deregister(term, id).await;
-        self.until_drained(id).await?;
+        // A task that was adopted after a restore has no record that could take it out of the routes.
+        let is_adopted = (self.core.cluster().placement_of(id))
+            .is_some_and(|placement| !placement.belongs_to_task());
+        if !is_adopted {
+            self.deregister(term, id).await;
+            self.until_drained(id).await?;
+        }
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;

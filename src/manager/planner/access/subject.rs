@@ -75,7 +75,7 @@ pub fn find(
         "image" => {
             // Some nodes may have an older image under a tag.
             let recorded = tag_name(reference).and_then(|tag| view.cluster.tag(&tag));
-            if let Some(tag) = recorded {
+            if let Some(tag) = recorded.filter(|tag| !tag.is_restored) {
                 return Some(Subject::new(reference, &tag.image));
             }
             let image = view

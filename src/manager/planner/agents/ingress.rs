@@ -363,6 +363,9 @@ pub(super) fn running<'a>(
         .cluster
         .tasks_of(service.id)
         .filter_map(|task| view.container_of_task(task));
+    let forgotten = service.recovery.map(|_| view.forgotten_tasks(service.id));
+    let forgotten = forgotten.into_iter().flatten();
+    let containers = containers.chain(forgotten.filter_map(|it| view.inventory.get(&it.id)));
     containers.filter(|it| it.state == RunState::Running)
 }
 

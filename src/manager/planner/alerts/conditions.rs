@@ -8,15 +8,15 @@ use flotilla_model::admin_api::{Manager, ManagerRole, VolumeStatus};
 use flotilla_model::inventory::{OomKill, RunState};
 use flotilla_model::monitoring_settings::DISK_LIMIT_PERCENT;
 use flotilla_model::parse::age;
-use flotilla_model::{NodeId, NodeStatus, Service, ServiceId, UpdateState};
+use flotilla_model::{NodeId, NodeStatus, Service, ServiceId, ServiceRecovery, UpdateState};
 use flotilla_state::protection;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
     BACKUP_STALE, CERTIFICATE_EXPIRING, CONTAINER_LOOP, CRASH_LOOP, Condition, DISK_FILLING,
     FILES_LEFT_BEHIND, KEYS_EXPOSED, MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL,
-    QUORUM_AT_RISK, REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, STATE_NOT_SAVED,
-    TASK_PENDING, UPDATE_PAUSED, VOLUME_PROBLEM,
+    QUORUM_AT_RISK, REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, SERVICE_PAUSED,
+    STATE_NOT_SAVED, TASK_PENDING, UPDATE_PAUSED, VOLUME_PROBLEM,
 };
 use crate::access::suspension;
 use crate::view::View;
@@ -72,6 +72,7 @@ pub fn conditions(view: &View<'_>, facts: &Facts) -> Vec<Condition> {
     findings.nodes(&facts.without_headroom);
     for service in view.cluster.services() {
         findings.service(service, facts.pending.get(&service.id));
+        findings.recovery(service);
     }
     findings.containers(&facts.oom_kills);
     findings.originals();
@@ -226,6 +227,33 @@ impl Findings<'_> {
         // Further lines are from a task's log, which is not for the webhook.
         let message = update.message.lines().next().unwrap_or_default();
         self.add(rule, object, &format!("service {name}: {message}"));
+    }
+
+    fn recovery(&mut self, service: &Service) {
+        let view = self.view;
+        let name = &service.name;
+        let why = match service.recovery {
+            None | Some(ServiceRecovery::Resuming) => return,
+            Some(ServiceRecovery::Paused) => format!(
+                "its tasks have changed since the backup: deploy its current version again, or return to the backup's with \
+                 `docker service update --force {name}`"
+            ),
+            Some(ServiceRecovery::Unchecked) => {
+                let mut nodes = view.unchecked_nodes();
+                nodes.retain(|node| view.cluster.is_down(*node));
+                if nodes.is_empty() {
+                    return;
+                }
+                format!(
+                    "newer tasks may be on {}: bring each node back, or confirm that it is off with `flotilla node confirm-lost`",
+                    view.node_names(nodes)
+                )
+            }
+        };
+        let message = format!(
+            "service {name} gets no new tasks, because the managers were restored and {why}"
+        );
+        self.add(SERVICE_PAUSED, ("service", name.as_str()), &message);
     }
 
     fn containers(&mut self, oom_kills: &[OomKill]) {

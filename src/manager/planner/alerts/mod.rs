@@ -61,6 +61,7 @@ const OOM_KILL: Rule = rule("OomKill", false, 0, 0);
 const FILES_LEFT_BEHIND: Rule = rule("FilesLeftBehind", false, 0, 0);
 const ROLLBACK: Rule = rule("Rollback", false, 0, 0);
 const UPDATE_PAUSED: Rule = rule("UpdatePaused", true, 0, 0);
+const SERVICE_PAUSED: Rule = rule("ServicePaused", true, 0, 0);
 const DISK_FILLING: Rule = rule("DiskFilling", true, 0, 5);
 const BACKUP_STALE: Rule = rule("BackupStale", true, 0, 5);
 const REPLICA_STALE: Rule = rule("ReplicaStale", true, 60, 5);

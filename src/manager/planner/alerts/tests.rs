@@ -207,6 +207,20 @@ fn a_restore_needs_a_confirmation_and_then_new_keys() {
 }
 
 #[test]
+fn a_restored_service_reports_the_node_that_it_waits_for() {
+    let mut world = world();
+    let facts = Facts::default();
+    let web = ServiceId::from_number(1);
+    let alert = format!("ServicePaused {web}");
+    world.adds_autoscaled(web, Resources::ZERO);
+    world.cluster.distrust_workloads(1);
+    assert!(!found(&world, &facts).contains(&alert));
+    world.loses(1);
+    lose(&mut world);
+    assert!(found(&world, &facts).contains(&alert));
+}
+
+#[test]
 fn an_upgraded_repository_needs_a_key_for_the_state_and_then_new_keys() {
     use flotilla_model::{BackupRepository, Sealed};
     use flotilla_state::protection::RepositoryStep;

@@ -16,7 +16,7 @@ use flotilla_state::{
     is_number_free, service_networks, volume_holds, volume_moves,
 };
 
-use super::{Action, Job, PREDECESSOR_REQUEUE_DELAY, Progress, restart};
+use super::{Action, Job, PREDECESSOR_REQUEUE_DELAY, Progress, recovery, restart};
 use crate::access::adoption::{team_of_container, team_of_network};
 use crate::scheduler::{self, exposed_claim};
 use crate::view::{View, is_anonymous, moves, networks};
@@ -152,6 +152,9 @@ fn bound(
     // The observation may be older than a start or stop that the state has recorded. Tasks run only once.
     if !view.is_observable(placement.node) && !placement.belongs_to_task() {
         return Vec::new();
+    }
+    if let Some(action) = recovery::cleanup(view, container) {
+        return vec![action];
     }
     // Precedes any commit: a container that is recorded as running could be rescheduled without the network.
     if moves::must_revert_start(view, container) {
@@ -546,12 +549,8 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
     if volume_holds::check_all(view.cluster, container.volumes.iter()).is_err() {
         return vec![Action::Requeue(PREDECESSOR_REQUEUE_DELAY)];
     }
-    if view.is_forgotten_task(container) {
-        let job = match container.state.is_up() {
-            true => Job::StopTask(id),
-            false => Job::RemoveOrphan(id),
-        };
-        return vec![Action::Run(container.host.id, job)];
+    if let Some(action) = recovery::cleanup(view, container) {
+        return vec![action];
     }
     let Some(holder) = view.cluster.placement_named(&name) else {
         let adopted = adoption(view, container, request);

@@ -15,6 +15,7 @@ mod image;
 mod lost_node;
 mod network;
 mod node;
+mod recovery;
 mod replaced;
 mod restart;
 pub mod scale;

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_model::{NodeId, Owner};
+use flotilla_model::{NodeId, Owner, TaskId};
 
 use super::{Action, Job};
 use crate::view::View;
+
+const TASK_ID: &str = "com.docker.swarm.task.id";
 
 /// Removes the volumes of tasks that have no container on the node.
 pub(super) fn leftovers(view: &View<'_>, node: NodeId) -> Vec<Action> {
@@ -25,7 +27,12 @@ pub(super) fn leftovers(view: &View<'_>, node: NodeId) -> Vec<Action> {
     });
     let on_node: BTreeSet<_> = on_node.collect();
     managed
-        .filter(|task| !on_node.contains(task))
+        .filter(|task| !on_node.contains(task) && !is_forgotten(view, *task))
         .map(|task| Action::Run(node, Job::RemoveFiles(task)))
         .collect()
+}
+
+fn is_forgotten(view: &View<'_>, task: TaskId) -> bool {
+    let containers = view.inventory.labelled(TASK_ID, Some(&task.to_string()));
+    containers.iter().any(|it| view.is_forgotten_task(it))
 }

@@ -206,11 +206,19 @@ fn task(
         is_healthy,
         is_fallback: false,
         is_public: false,
-        accepts: is_healthy && cluster.accepts_connections(container.id),
+        accepts: is_healthy
+            && (cluster.accepts_connections(container.id) || awaits_adoption(cluster, container)),
         // A task from before encryption was enabled keeps its clients until its node has a relay.
         is_relayed: port.is_private || (is_encrypted && relay_key(cluster, node).is_some()),
         proxy_protocol: proxy_protocol(cluster, container.id),
     })
+}
+
+/// Returns true for a task without a record whose service is recovering from a restore. It may be the only one that runs.
+fn awaits_adoption(cluster: &Cluster, container: &Container) -> bool {
+    let service = || cluster.service(container.label(labels::SERVICE_ID)?.parse().ok()?);
+    cluster.placement_of(container.id).is_none()
+        && service().is_some_and(|it| it.recovery.is_some())
 }
 
 /// Returns the PROXY protocol version from the task's own spec, since old and new tasks may differ during an update.

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
-use flotilla_model::NodeId;
 use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{NodeId, Service, ServiceId};
 
 use super::View;
 
@@ -25,20 +25,41 @@ impl View<'_> {
     }
 
     /// Returns true for a task that is newer than the backup from which the managers were restored. Its service has no
-    /// record of it, and would run another task beside it.
+    /// record of it, and would run another task beside it. While that service is paused, it is adopted as a standalone container.
     pub fn is_forgotten_task(&self, container: &Container) -> bool {
-        let is_unrecorded = |request| {
-            self.cluster.placement(request).is_none() && self.cluster.tombstone(request).is_none()
+        let is_unrecorded = |request| match self.cluster.placement(request) {
+            Some(placement) => {
+                !placement.belongs_to_task() && placement.container == Some(container.id)
+            }
+            None => self.cluster.tombstone(request).is_none(),
         };
-        let service = || {
-            self.cluster
-                .service(container.label(labels::SERVICE_ID)?.parse().ok()?)
-        };
+        let is_known =
+            |id| self.cluster.service(id).is_some() || self.cluster.has_removed_service(id);
         container.is_task()
             && self.is_older_than_log(container)
             && container.request.is_some_and(is_unrecorded)
-            && service().is_some()
+            && service_id(container).is_some_and(is_known)
             && container.label(labels::TASK_NAME) == Some(container.name())
+    }
+
+    /// Returns the [forgotten tasks](Self::is_forgotten_task) of a service.
+    pub fn forgotten_tasks(&self, service: ServiceId) -> Vec<Arc<Container>> {
+        let id = service.to_string();
+        let mut all = self.inventory.labelled(labels::SERVICE_ID, Some(&id));
+        all.retain(|one| self.is_forgotten_task(one));
+        all
+    }
+
+    /// Returns the service that a container's label names.
+    pub fn labelled_service(&self, container: &Container) -> Option<&Arc<Service>> {
+        self.cluster.service(service_id(container)?)
+    }
+
+    /// Returns the nodes that may run forgotten tasks that this manager has not seen.
+    pub fn unchecked_nodes(&self) -> Vec<NodeId> {
+        let nodes = self.cluster.nodes();
+        let unchecked = nodes.filter(|node| !node.confirmed_lost && !self.is_observable(node.id));
+        unchecked.map(|node| node.id).collect()
     }
 
     /// Returns true for one of the [leftover tasks](Self::leftover_tasks). If it is superseded or its service is
@@ -71,6 +92,10 @@ impl View<'_> {
     }
 }
 
+fn service_id(container: &Container) -> Option<ServiceId> {
+    container.label(labels::SERVICE_ID)?.parse().ok()
+}
+
 fn has_never_been_ready(view: &View<'_>, node: NodeId) -> bool {
     view.cluster.node(node).is_some_and(|node| !node.was_ready)
 }
@@ -84,7 +109,7 @@ mod tests {
     use super::*;
     use crate::view::testing::{CLUSTER, World, node};
     use flotilla_model::inventory::NodeInfo;
-    use flotilla_model::{ContainerId, RequestId, Resources, ServiceId};
+    use flotilla_model::{ContainerId, RequestId, Resources};
     use flotilla_state::Command;
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_compat::containers::create::{Create, Dependency, DependencyKind};
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::{Container, Found, RunState};
-use flotilla_model::{NodeId, Placement, PortOrigin};
+use flotilla_model::{NodeId, Owner, Placement, PortOrigin};
 use flotilla_state::{connections, deferred, volume_holds, volume_moves};
 
 use super::View;
@@ -161,7 +161,16 @@ pub fn must_not_start(view: &View<'_>, placement: &Placement) -> bool {
         || volume_moves::open_volume_move_of(view.cluster, placement).is_some()
         || volume_holds::check_all(view.cluster, &placement.volumes).is_err()
         || shares_volume_with_forgotten_task(view, placement)
+        || is_of_recovering_service(view, placement)
         || crate::deploys::waits_for_successor(view, placement)
+}
+
+fn is_of_recovering_service(view: &View<'_>, placement: &Placement) -> bool {
+    let Owner::Task { service, .. } = &placement.owner else {
+        return false;
+    };
+    let service = view.cluster.service(*service);
+    service.is_some_and(|service| service.recovery.is_some())
 }
 
 fn shares_volume_with_forgotten_task(view: &View<'_>, placement: &Placement) -> bool {

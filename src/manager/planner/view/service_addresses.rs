@@ -75,6 +75,8 @@ fn backend_addresses(
     let tasks = view.cluster.tasks_of(service.id);
     let containers = tasks.filter(|task| task.is_live());
     let containers = containers.filter_map(|task| view.container_of_task(task));
+    let forgotten = service.recovery.map(|_| view.forgotten_tasks(service.id));
+    let containers = containers.chain(forgotten.iter().flatten());
     let able: Vec<_> = containers.filter(|one| can_serve(view, one)).collect();
     let rank = |one: &Container| {
         let node = one.host.id;

@@ -345,3 +345,30 @@ fn a_repeated_create_does_not_undo_a_removal() {
     world.ok(add(2, "web", 80));
     assert!(world.cluster.service_named("web").is_some());
 }
+
+#[test]
+fn only_a_deploy_resumes_a_restored_service() {
+    use flotilla_model::ServiceRecovery::{Paused, Resuming, Unchecked};
+    for (change, expected) in [
+        (ServiceChange::Settings(wanted("one", 80)), Paused),
+        (ServiceChange::Unchanged(wanted("one", 80)), Resuming),
+        (ServiceChange::Tasks(wanted("two", 80)), Resuming),
+    ] {
+        let mut world = World::with_swarm();
+        let level = FEATURE_LEVEL;
+        world.ok(Command::RaiseFeatureLevel { level });
+        world.ok(add(1, "web", 80));
+        world.cluster.distrust_workloads(7);
+        let pause = || Command::StepRecovery {
+            service: service(1),
+            from: Unchecked,
+            to: Some(Paused),
+        };
+        world.ok(pause());
+        world.update(change).expect("accepted");
+        // A decision from before the update does not undo it.
+        world.ok(pause());
+        let web = world.cluster.service(service(1)).expect("exists");
+        assert_eq!(web.recovery, Some(expected));
+    }
+}

@@ -105,6 +105,7 @@ fn distrust(cluster: &mut Cluster, now: Timestamp) {
     cluster.begin_log_at(now);
     volume_holds::hold_recovered(cluster);
     cluster.suspend_credentials(u64::from_be_bytes(clock::random_bytes()));
+    cluster.distrust_workloads(u64::from_be_bytes(clock::random_bytes()));
 }
 
 /// A backup without its create specs.

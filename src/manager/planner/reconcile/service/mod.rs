@@ -47,7 +47,7 @@ use flotilla_model::{Availability, NodeId, Service, ServiceId, Slot, Task, TaskI
 use flotilla_state::{Command, TaskStep};
 use jiff::Timestamp;
 
-use super::{Action, Job, Progress};
+use super::{Action, Job, Progress, recovery};
 use crate::scheduler::Eligibility;
 use crate::scheduler::backend_ports;
 use crate::view::{TaskObservation, View, services};
@@ -146,6 +146,9 @@ pub(super) fn service(
     id: ServiceId,
 ) -> Vec<Action> {
     let service = view.cluster.service(id).map(AsRef::as_ref);
+    if let Some(actions) = service.and_then(|service| recovery::service(view, service)) {
+        return actions;
+    }
     let backlog = backlogs.take(id, service);
     let tasks: Vec<_> = match &backlog {
         Some(backlog) => {
@@ -178,7 +181,10 @@ pub(super) fn service(
         term_age: (progress.term_age)(),
         ..context
     });
-    let actions = actions(view, progress, id, context.as_ref(), &seen);
+    let mut actions = actions(view, progress, id, context.as_ref(), &seen);
+    if service.is_none() {
+        actions.extend(recovery::removed_service(view, id));
+    }
     if let Some(context) = &context {
         let commits = actions.iter().any(|it| matches!(it, Action::Commit(_)));
         backlogs.record(context, backlog, &seen, commits);

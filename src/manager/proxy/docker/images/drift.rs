@@ -33,7 +33,7 @@ pub(crate) fn warnings(proxy: &Proxy) -> Vec<String> {
     }
     let cluster = proxy.manager.cluster();
     let ids = proxy.manager.view(|view| view.image_ids());
-    for tag in cluster.tags() {
+    for tag in cluster.tags().filter(|tag| !tag.is_restored) {
         let drifted: Vec<_> = hosts
             .iter()
             .filter(|host| {

@@ -68,6 +68,7 @@ pub(super) fn known<'a>(
 ) -> TagIndex<'a> {
     TagIndex {
         tags: tags
+            .filter(|tag| !tag.is_restored)
             .map(|tag| (&*tag.name, ids.shown(&tag.image)))
             .collect(),
         twins: ids.pairs().collect(),
