@@ -32,6 +32,7 @@ const WHOLE: &[Step] = &[
     ("deploy", steps::deploy),
     ("new release", steps::new_release),
     ("rollback", steps::rollback),
+    ("cleanups", steps::cleanups),
     ("standby copies", steps::standby_copies),
     ("outsider", steps::outsider),
     ("power cut", steps::power_cut),
