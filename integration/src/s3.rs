@@ -111,6 +111,15 @@ impl S3 {
         Ok(())
     }
 
+    /// Replaces a file of the repository with garbage.
+    pub fn damage(&self, path: &str) -> Result<()> {
+        let filer = format!("tcp://{}:8888", self.ip);
+        let path = format!("/buckets/backups/flotilla/{path}");
+        let status = http::request(&filer, "PUT", &path, &[b'x'; 256], TIMEOUT)?.status;
+        ensure!(status == 201, "the server responded {status}");
+        Ok(())
+    }
+
     /// Makes a host trust the server's CA.
     pub fn install_ca(&self, host: &Host) -> Result<()> {
         let ca = fs::read_to_string(self.dir().join("ca.pem"))?;

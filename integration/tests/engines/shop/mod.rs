@@ -39,6 +39,7 @@ const WHOLE: &[Step] = &[
     ("power returns", steps::power_returns),
     ("backup", steps::backup),
     ("restore", steps::restore),
+    ("damaged snapshot", steps::damaged_snapshot),
     ("quiet minute", steps::quiet_minute),
 ];
 

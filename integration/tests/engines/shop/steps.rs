@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_model::admin_api::Snapshot;
 use integration::s3::S3;
 use integration::{managers, protection, wait};
 
@@ -213,6 +214,32 @@ pub(super) fn restore(tour: &mut Tour<'_>) -> Result<Expected> {
     })
 }
 
+/// The snapshot of one volume is damaged. Another volume is still backed up and restored, and reports the file.
+pub(super) fn damaged_snapshot(tour: &mut Tour<'_>) -> Result<Expected> {
+    let (repository, _) = tour.backup.as_ref().context("no backup")?;
+    let file = format!("snapshots/{}", back_up(tour, "shop_static")?);
+    repository.damage(&file)?;
+
+    let intact = back_up(tour, "shop_uploads")?;
+    protection::wait_for(tour.endpoint(), "shop_uploads", "the damage", |it| {
+        it.problems.concat().contains(&file)
+    })?;
+    tour.flotilla(&format!(
+        "volume restore shop_uploads {intact} --to restored"
+    ))?;
+    let designs = tour.docker(&format!("run --rm -v restored:/v {TOOLS} ls /v/designs"))?;
+    ensure!(!designs.is_empty(), "the restored volume has no uploads");
+    tour.docker("volume rm restored")?;
+
+    // The next backup notices that the file is gone, and ends the problem.
+    repository.delete(&file)?;
+    tour.flotilla("volume backup shop_uploads")?;
+    Ok(Expected {
+        passing_alerts: vec!["VolumeProblem *volume shop_*is damaged*".to_owned()],
+        ..Expected::default()
+    })
+}
+
 /// Most alerts begin after a condition has lasted for a minute, so an earlier step may still cause one.
 pub(super) fn quiet_minute(_: &mut Tour<'_>) -> Result<Expected> {
     thread::sleep(Duration::from_secs(65));
@@ -222,6 +249,15 @@ pub(super) fn quiet_minute(_: &mut Tour<'_>) -> Result<Expected> {
 /// Limit: as on one server, nginx resolves `web` only at its start, and a new container may have another address.
 fn restart_nginx(tour: &Tour<'_>) -> Result<()> {
     tour.docker("compose restart nginx").map(drop)
+}
+
+/// Backs up a volume, and returns the ID of its snapshot.
+fn back_up(tour: &Tour<'_>, volume: &str) -> Result<String> {
+    tour.flotilla(&format!("volume backup {volume}"))?;
+    let list = tour.flotilla(&format!("volume snapshots {volume} --format json"))?;
+    let snapshots: Vec<Snapshot> = serde_json::from_str(&list)?;
+    let latest = snapshots.into_iter().max_by_key(|it| it.time);
+    Ok(latest.context("no snapshot")?.id)
 }
 
 /// Waits for new standby copies of all volumes, and returns the time up to which they have all writes.
