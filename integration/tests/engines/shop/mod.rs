@@ -37,6 +37,7 @@ const WHOLE: &[Step] = &[
     ("outsider", steps::outsider),
     ("power cut", steps::power_cut),
     ("power returns", steps::power_returns),
+    ("old volume", steps::old_volume),
     ("backup", steps::backup),
     ("restore", steps::restore),
     ("damaged snapshot", steps::damaged_snapshot),

@@ -135,6 +135,7 @@ pub(super) fn outsider(tour: &mut Tour<'_>) -> Result<Expected> {
 pub(super) fn power_cut(tour: &mut Tour<'_>) -> Result<Expected> {
     let node = protection::status(tour.endpoint(), "shop_pgdata")?.node;
     let index = tour.cluster.index(node.as_deref())?;
+    tour.former_node = node;
     let copied = wait_for_copies(tour)?;
     tour.cluster.cut_power(&[index])?;
     let cut = Instant::now();
@@ -178,6 +179,20 @@ pub(super) fn power_returns(tour: &mut Tour<'_>) -> Result<Expected> {
         alerts: alerts_of_lost_host("RESOLVED", host.name(), &managers::address(host)),
         ..Expected::default()
     })
+}
+
+/// The developer looks for lost uploads in the volume that the failover has left behind.
+pub(super) fn old_volume(tour: &mut Tour<'_>) -> Result<Expected> {
+    let node = tour.former_node.as_deref().context("no failover")?;
+    let run = format!("run --rm -v {node}/shop_uploads:/old {TOOLS}");
+    let list = format!("{run} ls /old/designs");
+    let old = tour.docker(&list)?;
+    ensure!(!old.is_empty(), "the old volume has no uploads");
+    let refusal = tour.docker(&format!("{run} sh -c 'touch /old/file 2>&1 || true'"))?;
+    ensure!(refusal.contains("Read-only"), "{refusal}");
+    tour.wait_for_orders()?;
+    ensure!(tour.docker(&list)? == old, "the volume gets new uploads");
+    Ok(Expected::default())
 }
 
 /// The database comes first, so that each order in its backup has its upload in the other.

@@ -34,6 +34,8 @@ pub(super) struct Tour<'a> {
     pub(super) customers: &'a Customers<'a>,
     /// The repository, and the time at which its last backup began.
     pub(super) backup: Option<(S3, Instant)>,
+    /// The node that had the volumes before their failover.
+    pub(super) former_node: Option<String>,
     /// The developer's CLI, which reaches the managers over TLS, through `flotilla connect`.
     developer: Docker,
     _connect: Connect,
@@ -120,6 +122,7 @@ impl<'a> Tour<'a> {
             checkout,
             customers,
             backup: None,
+            former_node: None,
             developer: Docker::new(connect.socket())?.timeout(COMMAND_TIMEOUT),
             _connect: connect,
             webhook: Webhook::start(&lab.gateway())?,
