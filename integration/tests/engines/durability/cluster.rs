@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use integration::client::{Docker, Output};
 use integration::lab::{Disk, Host, Lab};
-use integration::managers::{self, Managers};
+use integration::managers::{self, Cut, Managers};
 use integration::{flotilla, wait};
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ impl<'lab> Cluster<'lab> {
     }
 
     /// Cuts the power of managers, as if they had machines of their own.
-    pub(super) fn cut_power_of_managers(&mut self, managers: &[usize]) -> Result<()> {
+    pub(crate) fn cut_power_of_managers(&mut self, managers: &[usize]) -> Result<()> {
         managers.iter().try_for_each(|it| self.managers.hang(*it))?;
         for &index in managers {
             self.disks[index].shut_down(&self.manager_data(index)?)?;
@@ -115,7 +115,12 @@ impl<'lab> Cluster<'lab> {
         self.managers.start_all()
     }
 
-    pub(super) fn leader(&self) -> Result<usize> {
+    /// Drops the responses of the manager `from` to requests of `to`, until the result is dropped.
+    pub(crate) fn drop_responses(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
+        self.managers.drop_responses(to, from)
+    }
+
+    pub(crate) fn leader(&self) -> Result<usize> {
         let table = self.client().flotilla("manager ls")?;
         let row = table.lines().find(|it| it.contains(" leader "));
         let is_leader = |host: &Host| row.is_some_and(|it| it.contains(&managers::address(host)));

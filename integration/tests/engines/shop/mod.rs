@@ -38,6 +38,7 @@ const WHOLE: &[Step] = &[
     ("power cut", steps::power_cut),
     ("power returns", steps::power_returns),
     ("old volume", steps::old_volume),
+    ("interrupted job", steps::interrupted_job),
     ("backup", steps::backup),
     ("restore", steps::restore),
     ("damaged snapshot", steps::damaged_snapshot),

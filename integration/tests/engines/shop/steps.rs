@@ -5,10 +5,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use flotilla_model::admin_api::Snapshot;
 use integration::s3::S3;
-use integration::{managers, protection, wait};
+use integration::{http, managers, protection, wait};
 
 use super::expected::Expected;
 use super::tour::Tour;
@@ -193,6 +193,57 @@ pub(super) fn old_volume(tour: &mut Tour<'_>) -> Result<Expected> {
     tour.wait_for_orders()?;
     ensure!(tour.docker(&list)? == old, "the volume gets new uploads");
     Ok(Expected::default())
+}
+
+/// A job is started through a follower, and the leader dies before its response arrives there.
+pub(super) fn interrupted_job(tour: &mut Tour<'_>) -> Result<Expected> {
+    const FORWARDING_TIMEOUT: Duration = Duration::from_secs(5);
+    let leader = tour.cluster.leader()?;
+    let follower = (leader + 1) % tour.cluster.lab.hosts().len();
+    let [at_leader, at_follower] = [leader, follower].map(|it| tour.cluster.client_of(it).0);
+    let create = [
+        "create",
+        "--name=job",
+        "--network=none",
+        TOOLS,
+        "echo",
+        "ran",
+    ];
+    at_follower.run(&create)?.ok()?;
+
+    let cut = tour.cluster.drop_responses(follower, leader)?;
+    let endpoint = at_follower.endpoint();
+    let reply = thread::scope(|scope| {
+        let path = "/containers/job/start";
+        let start =
+            scope.spawn(move || http::request(endpoint, "POST", path, b"", protection::TIMEOUT));
+        // The start gets through only on a connection that is open already. The job must run once in either case.
+        let has_run = wait::until_true("the job's exit", FORWARDING_TIMEOUT, || {
+            let inspect = ["inspect", "-f", "{{.State.Status}}", "job"];
+            Ok(at_leader.run(&inspect)?.ok()? == "exited")
+        });
+        println!(
+            "shop: the job has ended before the leader: {}",
+            has_run.is_ok()
+        );
+        tour.cluster.cut_power_of_managers(&[leader])?;
+        drop(cut);
+        start.join().map_err(|_| anyhow!("the client panicked"))?
+    })?;
+    ensure!(reply.status == 204, "{} {}", reply.status, reply.text());
+    tour.cluster.restore_power()?;
+    tour.cluster.wait_until_ready()?;
+
+    at_follower.run(&["wait", "job"])?.ok()?;
+    let log = at_follower.run(&["logs", "job"])?.ok()?;
+    ensure!(log == "ran", "the job has not run exactly once: {log:?}");
+    at_follower.run(&["rm", "job"])?.ok()?;
+    Ok(Expected {
+        // The manager forwards the shop's port on its host.
+        outage: Duration::from_secs(30),
+        passing_alerts: vec!["ManagerIsolated *".to_owned(), "QuorumAtRisk *".to_owned()],
+        ..Expected::default()
+    })
 }
 
 /// The database comes first, so that each order in its backup has its upload in the other.
