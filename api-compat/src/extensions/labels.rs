@@ -170,6 +170,8 @@ pub const COMPOSE_DEPENDS_ON: &str = "com.docker.compose.depends_on";
 pub const COMPOSE_DIRECTORY: &str = "com.docker.compose.project.working_dir";
 /// The project's Compose files on the client's machine, separated by commas.
 pub const COMPOSE_FILES: &str = "com.docker.compose.project.config_files";
+/// The key of a volume in its Compose file.
+pub const COMPOSE_VOLUME: &str = "com.docker.compose.volume";
 
 /// Returns a container's ingress group. The tasks of a service form a group, as do containers with the same [`ENTRY`]
 /// and the replicas of a Compose service.

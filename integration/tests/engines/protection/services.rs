@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use integration::cluster::Cluster;
+use integration::compose::Project;
 use integration::lab::Lab;
 use integration::protection::{TIMEOUT, postgres_image, status, wait_for, wait_for_copy};
 use integration::s3::S3;
@@ -65,6 +66,33 @@ pub(crate) fn labels(_: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.ok("volume create --label com.flotilla.replica=2s shop_data")?;
     wait_for(&manager, "shop_data", "the new label", |it| {
         it.options["replica"] == "2s" && it.options["failover"] == "auto"
-    })
-    .map(drop)
+    })?;
+    labels_in_compose(cluster)
+}
+
+/// With `--yes`, Compose would delete the volume if it found it outdated.
+fn labels_in_compose(cluster: &Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    let file = |labels: &str| {
+        format!(
+            "{{services: {{db: {{image: busybox, command: [sleep, '1000'], stop_signal: KILL, volumes: ['data:/v']}}}}, \
+             volumes: {{data: {{labels: {{{labels}}}}}}}}}"
+        )
+    };
+    let project = Project::new(cluster, "relabel", &file(""))?;
+    project.ok("up -d")?;
+    project.ok("exec -T db touch /v/row")?;
+    for (interval, is_down) in [("1s", false), ("2s", false), ("3s", true)] {
+        if is_down {
+            project.ok("down")?;
+        }
+        project.write(
+            "compose.yaml",
+            &file(&format!("com.flotilla.replica: {interval}")),
+        )?;
+        project.ok("up -d --yes")?;
+        project.ok("exec -T db ls /v/row")?;
+        ensure!(status(&manager, "relabel_data")?.options["replica"] == interval);
+    }
+    project.is_up_to_date()
 }

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::drives::native;
 use super::scan::{self, Scan};
-use super::{checkout, compose_file, deploy_section, edits, upload};
+use super::{checkout, compose_file, deploy_section, edits, upload, volume_section};
 use crate::connect::Managers;
 
 /// Returns true if a path is the same file for this process as for the client.
@@ -57,6 +57,16 @@ pub(crate) async fn respond(
             report.description = Some(
                 spawn_blocking(move || describe(&binds, project.as_ref(), &*is_visible)).await?,
             );
+        }
+        Need::Volumes(projects) => {
+            let volumes = spawn_blocking(move || {
+                let read = |files: String| {
+                    let declared = volume_section::read(files.split(','), &*is_visible);
+                    (files, declared)
+                };
+                projects.into_iter().map(read).collect()
+            });
+            report.volumes = Some(volumes.await?);
         }
         Need::Changes(mut checks) => {
             let changed = spawn_blocking(move || {
@@ -156,11 +166,15 @@ fn describe(
         .filter(|_| project.is_none())
         .filter_map(|bind| checkout::around(&bind.source, is_visible))
         .collect();
+    let volumes = project
+        .map(|it| volume_section::read(it.files.iter().map(String::as_str), is_visible))
+        .unwrap_or_default();
     Description {
         sources,
         layout,
         deploy,
         checkouts,
+        volumes,
     }
 }
 

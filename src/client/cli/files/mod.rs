@@ -7,6 +7,7 @@
 //! | `checkout` | finds the project that contains a path |
 //! | `compose_file` | finds the paths that a project binds |
 //! | `deploy_section` | reads a service's `deploy:` keys |
+//! | `volume_section` | reads the protection labels of a project's volumes |
 //! | `yaml` | parses Compose files |
 //! | `drives` | translates the paths of Windows |
 //! | `edits` | compares a path with what was deployed, and pushes the difference |
@@ -26,6 +27,7 @@ mod local_reader;
 mod pull;
 mod scan;
 pub(crate) mod upload;
+mod volume_section;
 mod yaml;
 
 pub(crate) use command::StoredFiles;

@@ -8,10 +8,12 @@
 //! | [`job_nodes`] | which nodes get the repository's password and key |
 //! | [`whereabouts`] | where the data is after a node's removal or a restore of the managers |
 //! | [`labels`] | labels for a volume that exists |
+//! | [`compose`] | such labels in Compose files |
 //! | [`names`] | the paths of data directories |
 //! | [`status`] | what operators see |
 
 pub mod backups;
+pub mod compose;
 pub mod copies;
 pub mod failover;
 pub mod job_nodes;

@@ -3,6 +3,7 @@
 pub(crate) mod deploy_keys;
 pub(crate) mod local_client;
 pub(crate) mod routes;
+pub(crate) mod volume_labels;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::files::{HEADER, Report};

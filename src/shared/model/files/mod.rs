@@ -18,7 +18,8 @@ pub use mounts::{
     without_node_paths,
 };
 pub use protocol::{
-    Challenge, Check, Description, HEADER, Layout, Limits, LocalRead, MAX_ROUNDS, Need, Process,
-    READER_COMMAND, Report, Source, SourceKind, Version, Wanted, concerns_files,
+    Challenge, Check, DeclaredVolume, DeclaredVolumes, Description, HEADER, Layout, Limits,
+    LocalRead, MAX_ROUNDS, Need, Process, READER_COMMAND, Report, Source, SourceKind, Version,
+    Wanted, concerns_files,
 };
 pub use upload::{MANAGER_MAX_BYTES, Upload};

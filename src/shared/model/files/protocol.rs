@@ -21,13 +21,17 @@ pub const MAX_ROUNDS: usize = 6;
 /// The argument with which a manager starts its own program for a [`LocalRead`].
 pub const READER_COMMAND: &str = "read-client-files";
 
-/// Returns true for the requests that take a report: creates, service updates, and the lists by which Compose finds outdated
-/// containers.
+/// Returns true for the requests that take a report: creates, service updates, and the requests by which Compose finds
+/// outdated containers and volumes.
 pub fn concerns_files(operation: Operation, query: &str) -> bool {
     matches!(
         operation,
-        Operation::ContainerCreate | Operation::ServiceCreate | Operation::ServiceUpdate
-    ) || (operation == Operation::ContainerList && query.contains(labels::COMPOSE_PROJECT))
+        Operation::ContainerCreate
+            | Operation::ServiceCreate
+            | Operation::ServiceUpdate
+            | Operation::VolumeInspect
+    ) || (matches!(operation, Operation::ContainerList | Operation::VolumeList)
+        && query.contains(labels::COMPOSE_PROJECT))
 }
 
 /// What is known about the client's files.
@@ -44,6 +48,21 @@ pub struct Report {
     pub changed: Option<Vec<Check>>,
     /// The responses to [`Need::Edits`], by path. `None` if the program is too old to give them.
     pub edits: Option<BTreeMap<String, Edits>>,
+    /// The response to [`Need::Volumes`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<BTreeMap<String, DeclaredVolumes>>,
+}
+
+/// The volumes of a Compose project by their keys. Lacks those about which nothing is known.
+pub type DeclaredVolumes = BTreeMap<String, DeclaredVolume>;
+
+/// What Compose files say about a volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredVolume {
+    /// Its [protection labels](labels::PROTECTION), in which variables are not replaced.
+    pub labels: BTreeMap<String, String>,
+    /// It has driver options, or a driver other than `local`.
+    pub has_driver: bool,
 }
 
 /// The paths that a create binds, on the client's machine.
@@ -58,6 +77,9 @@ pub struct Description {
     /// For a container without a project: the names and directories of the projects that contain its sources.
     #[serde(default)]
     pub checkouts: BTreeSet<(String, String)>,
+    /// The volumes of the whole project.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: DeclaredVolumes,
 }
 
 /// A path on the client's machine.
@@ -143,6 +165,8 @@ pub enum Need {
     Changes(Vec<Check>),
     /// How these paths differ from what the client last wrote into their volumes, which are the values.
     Edits(BTreeMap<String, String>),
+    /// The volumes of the projects with these values of [`labels::COMPOSE_FILES`].
+    Volumes(BTreeSet<String>),
 }
 
 /// A path to upload.

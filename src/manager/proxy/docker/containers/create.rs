@@ -26,7 +26,7 @@ use super::waiting;
 use crate::Proxy;
 use crate::docker::build::builders;
 use crate::docker::{images, projects};
-use crate::files::{self, deploy_keys};
+use crate::files::{self, deploy_keys, volume_labels};
 use crate::forward::exchange::Exchange;
 use crate::forward::nodes;
 use crate::forward::reply::{self, Outcome, from_manager};
@@ -59,6 +59,10 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     builders::commit_tags(proxy).await;
     let request = read_create(proxy, team, &mut body, exchange.version).await?;
     let wanted = &request.wanted;
+    let of_compose = volume_labels::report_of_compose(&exchange)?;
+    if let Some(report) = &of_compose {
+        warnings.extend(Box::pin(volume_labels::apply(proxy, caller, report, wanted)).await?);
+    }
     let input = CreateInput {
         name: take_name(proxy, &mut query, &wanted.image)?,
         ticket: waiting::ticket(proxy, exchange.headers(), wanted)?,

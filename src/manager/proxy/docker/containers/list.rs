@@ -31,6 +31,7 @@ use super::list_item::{Size, hides_qualified_names, with_bare_name, with_label, 
 use super::status::ListContext;
 use crate::docker::build::builders;
 use crate::docker::{images, projects};
+use crate::files::volume_labels;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{fan_out, with_query};
@@ -101,7 +102,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     } else {
         BTreeMap::new()
     };
-    let outdated = match project
+    let mut outdated = match project
         .map(|_| crate::files::report(exchange.headers()))
         .transpose()?
         .flatten()
@@ -114,6 +115,9 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
             .map_err(reply::from_manager)?,
         None => BTreeSet::new(),
     };
+    if project.is_some() {
+        outdated.extend(volume_labels::outdated(proxy, &exchange, &selected)?);
+    }
     let agent = exchange.headers().get(USER_AGENT);
     let agent = agent.and_then(|agent| agent.to_str().ok());
     let needs_bare_names = agent.is_some_and(hides_qualified_names);

@@ -27,6 +27,7 @@ use flotilla_state::superseded;
 use http::StatusCode;
 
 use crate::docker::{list_refresh, projects};
+use crate::files::volume_labels;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{engines_query, forward, nodes, with_query};
@@ -43,7 +44,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         proxy.fleet.until_listed().await;
     }
     match exchange.route.operation {
-        Operation::VolumeList => list(proxy, exchange).await,
+        Operation::VolumeList | Operation::VolumeInspect => read(proxy, exchange).await,
         Operation::VolumeCreate => create::create(proxy, exchange).await,
         Operation::VolumeRemove => remove::remove(proxy, exchange).await,
         Operation::VolumePrune => remove::prune_all(proxy, exchange).await,
@@ -76,6 +77,20 @@ pub(crate) fn place_of(
         let node = node.map_err(|ambiguous| ambiguous.error)?;
         Ok((found.name, node))
     })
+}
+
+/// Lists volumes or inspects one. Compose must not offer to recreate a volume because of its protection labels.
+async fn read(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let report = volume_labels::report_of_compose(&exchange)?;
+    let caller = exchange.peer.caller.clone();
+    let reply = match exchange.route.operation {
+        Operation::VolumeList => list(proxy, exchange).await?,
+        _ => forward_to_owner(proxy, exchange).await?,
+    };
+    match report {
+        Some(report) => volume_labels::with_expected_hashes(proxy, &caller, &report, reply).await,
+        None => Ok(reply),
+    }
 }
 
 /// Lists volumes. A single-node cluster forwards to its engine, unless there are records unknown to it or hidden
