@@ -289,6 +289,7 @@ pub struct Settings {
     ///
     /// You can recover its logs and files during that time. One with files of its own stays until you remove it. With
     /// 0, every original is removed as soon as the node returns.
+    /// The data of a removed protected volume is kept as long.
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub keep_replaced: Option<String>,

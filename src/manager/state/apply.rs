@@ -339,6 +339,12 @@ impl Cluster {
                 is_created,
             } => volumes::add_volume(self, team, spec, on, is_created),
             Command::RemoveVolume { name, on, due } => volumes::remove_volume(self, name, on, due),
+            Command::RetainVolume { node, name } => {
+                crate::retained_volumes::remove(self, node, name)
+            }
+            Command::ExpireVolume { node, name } => {
+                Ok(crate::retained_volumes::expire(self, node, name))
+            }
             Command::SupersedeVolumes { node, names } => {
                 superseded::supersede_volumes(self, node, names)
             }

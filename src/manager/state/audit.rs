@@ -175,6 +175,11 @@ fn audit_watched_volumes(cluster: &Cluster, report: &mut impl FnMut(String)) {
 }
 
 fn audit_superseded_volumes(cluster: &Cluster, report: &mut impl FnMut(String)) {
+    for key in cluster.retained_volumes.keys() {
+        if !cluster.superseded_volumes.contains(key) {
+            report(format!("volume {} is retained but not superseded", key.1));
+        }
+    }
     for (node, name) in &cluster.superseded_volumes {
         if cluster.node(*node).is_none() {
             report(format!(

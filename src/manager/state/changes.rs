@@ -145,6 +145,8 @@ pub fn nodes_to_reconcile(
     }));
     let watched = before.watched_volumes.diff(&cluster.watched_volumes);
     nodes.extend(watched.map(|item| key(&item).0));
+    let retained = before.retained_volumes.diff(&cluster.retained_volumes);
+    nodes.extend(retained.map(|item| key(&item).0));
     for placement in changed {
         let node = cluster.node(placement.node);
         let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);

@@ -592,6 +592,20 @@ pub enum Command {
         /// Nodes that are down. The volume is removed there once they are back.
         due: Vec<NodeId>,
     },
+    /// Removes a volume, whose data its node [retains](crate::retained_volumes). Rejected while placements mount it.
+    RetainVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume's name.
+        name: String,
+    },
+    /// Has a node delete a volume, if it is still retained.
+    ExpireVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume's name.
+        name: String,
+    },
     /// Marks volumes of a node as superseded: they share a name with the cluster's volumes and are not the same.
     SupersedeVolumes {
         /// The node.

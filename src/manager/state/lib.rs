@@ -50,6 +50,7 @@ mod removals;
 mod replaced;
 mod restarts;
 mod restored;
+pub mod retained_volumes;
 mod rotation;
 mod routed_containers;
 pub mod service_addresses;
@@ -159,6 +160,8 @@ pub struct Cluster {
     deferred: OrdSet<(NodeId, DeferredJob)>,
     /// Volumes on returned nodes that the cluster had replaced or removed.
     superseded_volumes: OrdSet<(NodeId, String)>,
+    /// Those of them that expire, with the times at which their retention began.
+    retained_volumes: OrdMap<(NodeId, String), Timestamp>,
     /// In a recovered state, the volumes whose standby copies it knows: those that had one, and those found since.
     recovered_volumes: Option<OrdSet<String>>,
     /// The pairings made since the recovery. Their values cannot tell, because earlier managers had other clocks.
@@ -675,8 +678,7 @@ impl Cluster {
         self.index.add_volume(&volume);
         if !self.superseded_volumes.is_empty() {
             for node in volume.location.nodes() {
-                self.superseded_volumes
-                    .remove(&(node, volume.spec.name.clone()));
+                superseded::forget_volume(self, node, &volume.spec.name);
             }
         }
         self.volumes.insert(name, Arc::new(volume));

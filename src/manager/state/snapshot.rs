@@ -60,6 +60,8 @@ struct SnapshotRef<'a> {
     written_files: Vec<(&'a (String, NodeId), &'a Origin)>,
     deferred: Vec<&'a (NodeId, DeferredJob)>,
     superseded_volumes: Vec<&'a (NodeId, String)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    retained_volumes: Vec<(&'a (NodeId, String), &'a Timestamp)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     recovered_volumes: Option<Vec<&'a String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -128,6 +130,8 @@ struct Snapshot {
     written_files: Vec<((String, NodeId), Origin)>,
     deferred: Vec<(NodeId, DeferredJob)>,
     superseded_volumes: Vec<(NodeId, String)>,
+    #[serde(default)]
+    retained_volumes: Vec<((NodeId, String), Timestamp)>,
     #[serde(default)]
     recovered_volumes: Option<Vec<String>>,
     #[serde(default)]
@@ -258,6 +262,7 @@ impl Cluster {
             repository: read.repository.map(Arc::new),
             deferred: read.deferred.into_iter().collect(),
             superseded_volumes: read.superseded_volumes.into_iter().collect(),
+            retained_volumes: read.retained_volumes.into_iter().collect(),
             recovered_volumes: read.recovered_volumes.map(FromIterator::from_iter),
             pairings_since_recovery: read.pairings_since_recovery.into_iter().collect(),
             replaced: read
@@ -345,6 +350,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         written_files: cluster.written_files.iter().collect(),
         deferred: cluster.deferred.iter().collect(),
         superseded_volumes: cluster.superseded_volumes.iter().collect(),
+        retained_volumes: cluster.retained_volumes.iter().collect(),
         recovered_volumes: cluster.recovered_volumes.as_ref().map(Vec::from_iter),
         pairings_since_recovery: cluster.pairings_since_recovery.iter().collect(),
         replaced: cluster.replaced.values().collect(),

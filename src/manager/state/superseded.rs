@@ -124,6 +124,13 @@ pub(super) fn forget_superseded_volumes_of(cluster: &mut Cluster, node: NodeId) 
         .map(str::to_owned)
         .collect();
     for name in all {
-        cluster.superseded_volumes.remove(&(node, name));
+        forget_volume(cluster, node, &name);
     }
+}
+
+/// Forgets that a volume is superseded. All such changes must go through here, so that it no longer expires either.
+pub(super) fn forget_volume(cluster: &mut Cluster, node: NodeId, name: &str) {
+    let key = (node, name.to_owned());
+    cluster.superseded_volumes.remove(&key);
+    cluster.retained_volumes.remove(&key);
 }

@@ -115,6 +115,7 @@ fn shift_delays(cluster: &mut Cluster, by: SignedDuration) {
     edit_all(&mut cluster.volume_moves, |it| {
         shift(&mut Arc::make_mut(it).since)
     });
+    edit_all(&mut cluster.retained_volumes, shift);
     edit_all(&mut cluster.replaced, |it| {
         it.since.iter_mut().for_each(shift)
     });

@@ -91,6 +91,8 @@ pub fn hold_recovered(cluster: &mut Cluster) {
     let known = known.map(|it| it.spec.name.clone());
     cluster.recovered_volumes = Some(known.collect());
     cluster.pairings_since_recovery.clear();
+    // A retained volume may be in use again by now.
+    cluster.retained_volumes.clear();
     let mut names = volume_moves::abandon_all(cluster);
     names.extend(protection::volumes(cluster).map(|it| it.spec.name.clone()));
     let sources = cluster
@@ -261,7 +263,7 @@ pub(super) fn locate(
     cluster.put_volume(volume);
     let removal = DeferredJob::RemoveVolume { name: name.clone() };
     cluster.deferred.remove(&(node, removal));
-    cluster.superseded_volumes.remove(&(node, name.clone()));
+    superseded::forget_volume(cluster, node, &name);
     for other in found.outdated.iter().copied().chain(former) {
         if other != node && cluster.node(other).is_some() {
             cluster.superseded_volumes.insert((other, name.clone()));

@@ -19,8 +19,8 @@ use crate::command::NewVolume;
 use crate::envelope::LOST_VOLUMES;
 use crate::refusal::{Change, Refusal};
 use crate::{
-    Cluster, DeferredJob, SAFE_MOVES, VOLUME_RECOVERY, deferred, nodes, teams, volume_holds,
-    volume_moves,
+    Cluster, DeferredJob, SAFE_MOVES, VOLUME_RECOVERY, deferred, nodes, superseded, teams,
+    volume_holds, volume_moves,
 };
 
 impl Cluster {
@@ -127,10 +127,10 @@ pub(super) fn remove_volume(
         (Some(_), None) => cluster.take_volume(&key),
     }
     if let Some(node) = on {
-        cluster.superseded_volumes.remove(&(node, name.clone()));
+        superseded::forget_volume(cluster, node, &name);
     }
     for node in due {
-        cluster.superseded_volumes.remove(&(node, name.clone()));
+        superseded::forget_volume(cluster, node, &name);
         let name = name.clone();
         deferred::defer(cluster, node, DeferredJob::RemoveVolume { name });
     }

@@ -94,5 +94,13 @@ fn labels_in_compose(cluster: &Cluster) -> Result<()> {
         project.ok("exec -T db ls /v/row")?;
         ensure!(status(&manager, "relabel_data")?.options["replica"] == interval);
     }
-    project.is_up_to_date()
+    project.is_up_to_date()?;
+
+    let node = project.node()?;
+    project.ok("down -v")?;
+    ensure!(cluster.run("volume inspect relabel_data")?.code != 0);
+    cluster.ok("volume prune -af")?;
+    cluster.ok(&format!("volume create {node}/relabel_data"))?;
+    project.ok("up -d --yes")?;
+    project.ok("exec -T db ls /v/row").map(drop)
 }

@@ -24,6 +24,7 @@ use api_compat::json::view::View;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec};
 use flotilla_planner::access::ownership::team_of;
+use flotilla_planner::protection::retention;
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
@@ -290,7 +291,7 @@ impl Volumes {
     }
 
     /// Removes a volume from its engines, then from the state. With `force`, removals on nodes that are down are
-    /// deferred.
+    /// deferred. The data of a protected volume is [retained](retention).
     pub fn remove_volume<'a>(
         &'a self,
         removal: VolumeRemovalRequest<'a>,
@@ -314,6 +315,14 @@ impl Volumes {
             let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
             if let Some(host) = down.first().filter(|_| !removal.force) {
                 host.ready()?;
+            }
+            let retaining = self.core.view(|view| retention::node_for(view, name));
+            if let Some(node) = retaining.filter(|_| !removal.is_partial) {
+                let name = name.to_owned();
+                self.core
+                    .commit_in(&term, Command::RetainVolume { node, name })
+                    .await?;
+                return Ok(VolumeRemoval::Done);
             }
             let mut gone = Vec::new();
             let mut had_it = !down.is_empty() || up.is_empty();

@@ -10,6 +10,7 @@
 //! | [`labels`] | labels for a volume that exists |
 //! | [`compose`] | such labels in Compose files |
 //! | [`names`] | the paths of data directories |
+//! | [`retention`] | how long a removed volume can be brought back |
 //! | [`status`] | what operators see |
 
 pub mod backups;
@@ -19,6 +20,7 @@ pub mod failover;
 pub mod job_nodes;
 pub mod labels;
 pub mod names;
+pub mod retention;
 pub mod status;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use super::{
     Action, Job, Progress, drained_node, image, lost_node, network, replaced, stray_volume,
     superseded, task_files, volume, volume_move,
 };
+use crate::protection::retention;
 use crate::view::View;
 
 pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<Action> {
@@ -64,6 +65,7 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         actions.extend(replaced::retention(view, id));
         actions.extend(network::orphans(view, id));
         actions.extend(volume::confirmation(view, id));
+        actions.extend(retention::expiry(view, id));
         actions.extend(stray_volume::actions(view, progress, known));
         actions.extend(task_files::leftovers(view, id));
         actions.extend(image::untagging(view, progress, id));

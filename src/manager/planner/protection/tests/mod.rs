@@ -679,6 +679,44 @@ fn a_silent_keeper_is_a_problem() {
 }
 
 #[test]
+fn a_removed_volume_expires_unless_it_is_brought_back() {
+    use crate::reconcile::Action;
+
+    for is_brought_back in [false, true] {
+        let mut world = world("wait");
+        let node = node(1);
+        let name = || "data".to_owned();
+        let listed = serde_json::json!([{"Name": "data", "Driver": "local"}]);
+        world.lists_volumes(1, &listed);
+        assert_eq!(
+            world.view(|view| retention::node_for(view, "data")),
+            Some(node)
+        );
+        world.apply(Command::RetainVolume { node, name: name() });
+        assert!(world.cluster.volume("data").is_none());
+        if is_brought_back {
+            world.apply(Command::AddVolume {
+                spec: VolumeSpec::plain("data"),
+                on: Some(node),
+                is_created: true,
+            });
+            assert_eq!(world.view(|view| retention::node_for(view, "data")), None);
+        }
+        let expire = Command::ExpireVolume { node, name: name() };
+        for (hours, is_due) in [(23, false), (25, !is_brought_back)] {
+            let actions = world.view(|view| {
+                let now = view.now + Duration::from_hours(hours);
+                retention::expiry(&View { now, ..*view }, node)
+            });
+            assert_eq!(actions == [Action::Commit(expire.clone())], is_due);
+        }
+        world.apply(expire);
+        let due = flotilla_state::deferred::deferred_volumes_on(&world.cluster, node);
+        assert_eq!(due.count(), usize::from(!is_brought_back));
+    }
+}
+
+#[test]
 fn later_labels_apply_unless_they_are_invalid_or_overridden() {
     let mut world = world("auto");
     let overrides = [("com.flotilla.backup".to_owned(), "1d".to_owned())].into();

@@ -11,7 +11,7 @@ use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::files::Storage;
 use flotilla_model::{LOCAL_DRIVER, NodeId, Service, TeamName, Volume, VolumeSpec};
-use flotilla_state::{Cluster, protection};
+use flotilla_state::{Cluster, protection, retained_volumes};
 
 use super::lookup::is_unbound;
 use crate::access::ownership::check_uncontested;
@@ -120,7 +120,7 @@ fn may_expand_to(source: &str, service: &str, name: &str) -> bool {
     after.is_some_and(|after| is_ambiguous || may_expand_to(rest, service, after))
 }
 
-/// Returns true if a node's engine might prune a volume that [is kept](is_kept). It knows nothing about those.
+/// Returns true if a node's engine might prune a volume that is retained, or [is kept](is_kept). It knows nothing about those.
 pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bool, ApiError> {
     let all = wanted.bool_or("all", false)?;
     if all
@@ -128,6 +128,9 @@ pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bo
             .next()
             .is_some()
     {
+        return Ok(true);
+    }
+    if retained_volumes::on(cluster, node).next().is_some() {
         return Ok(true);
     }
     // The data of a volume that is held, or has yet to be installed, may be on any node.

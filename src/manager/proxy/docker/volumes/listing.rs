@@ -14,7 +14,7 @@ use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{NodeId, TeamName, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::requests::volumes::prune_rules::is_kept;
-use flotilla_state::{Cluster, deferred, stray_volumes, superseded};
+use flotilla_state::{Cluster, deferred, retained_volumes, stray_volumes, superseded};
 
 use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
@@ -96,7 +96,12 @@ impl Listing<'_> {
         let is_shared = record.is_some_and(|record| record.spec.kind() == VolumeKind::Shared);
         let is_used = record.map(|record| self.is_in_use(record));
         let is_dangling_match = match self.wanted.dangling() {
-            Some(dangling) if is_kept(self.cluster, self.team, &volume.name) => !dangling,
+            Some(dangling)
+                if is_kept(self.cluster, self.team, &volume.name)
+                    || retained_volumes::is_retained(self.cluster, node.id, &volume.name) =>
+            {
+                !dangling
+            }
             dangling => matches_dangling(dangling, engine_matches, is_used, is_shared),
         };
         is_dangling_match && self.wants(node) && self.is_of_project(node, record)

@@ -162,12 +162,19 @@ async fn forward_to_owner(proxy: &Proxy, exchange: Exchange) -> Outcome {
         return show(proxy, &reference, exchange.version).await;
     }
     let host = volume_host(proxy, &found, &reference)?;
-    let Some(host) = host.or_else(|| proxy.fleet.only()) else {
+    let Some(host) = host.or_else(|| only_host(proxy, &found.name)) else {
         return Err(no_such_volume(&reference));
     };
     let path = exchange.route.operation.target(&[&found.name]);
     let target = with_query(path, exchange.raw_query());
     forward(&host, &target, exchange).await
+}
+
+/// Returns the node of a single-node cluster, unless its engine would resolve this name to a superseded volume.
+fn only_host(proxy: &Proxy, name: &str) -> Option<Arc<Host>> {
+    let host = proxy.fleet.only()?;
+    (!superseded::is_superseded_volume(&proxy.manager.cluster(), host.info.id, name))
+        .then_some(host)
 }
 
 /// Renders a volume as its engine does, else from its record.

@@ -19,6 +19,7 @@ use flotilla_planner::requests::volumes::prune_rules::{
     endangers, is_pruned, of_team, unused_records,
 };
 use flotilla_planner::view::is_anonymous;
+use flotilla_state::retained_volumes;
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     proxy
         .manager
         .view(|view| stored::check_volume_removal(view, &found.name, &found.node_ids()))?;
-    let hosts = match proxy.fleet.only().filter(|_| found.is_missing()) {
+    let hosts = match super::only_host(proxy, &found.name).filter(|_| found.is_missing()) {
         Some(host) => vec![host],
         None if !found.is_missing() => proxy.fleet.hosts_of(&found.node_ids()),
         None if forced => return Ok(reply::status(StatusCode::NO_CONTENT)),
@@ -298,7 +299,11 @@ async fn prune_by_name(
                 .get_or_insert_default()
                 .insert(ANONYMOUS_LABEL.to_owned(), String::new());
         }
-        if usage_data.ref_count != 0 || !is_pruned(&proxy.manager.cluster(), &spec, wanted) {
+        let cluster = proxy.manager.cluster();
+        if usage_data.ref_count != 0
+            || !is_pruned(&cluster, &spec, wanted)
+            || retained_volumes::is_retained(&cluster, host.info.id, &spec.name)
+        {
             continue;
         }
         let reference = format!("{}/{}", host.info.name, spec.name);

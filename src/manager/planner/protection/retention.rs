@@ -1,0 +1,44 @@
+//! Decides which removed volumes are [retained](retained_volumes), and for how long.
+
+use std::time::Duration;
+
+use flotilla_model::NodeId;
+use flotilla_model::files::Storage;
+use flotilla_state::{Command, retained_volumes};
+
+use crate::reconcile::Action;
+use crate::view::View;
+
+/// The longest wait, after which the clock is read again.
+const MAX_REQUEUE_DELAY: Duration = Duration::from_mins(1);
+
+/// Returns the node that retains a volume if a user removes it now. A bound path is left out, because it is removed
+/// only to start over with the client's files.
+pub fn node_for(view: &View<'_>, name: &str) -> Option<NodeId> {
+    let volume = view.cluster.volume(name)?;
+    let node = volume.primary()?;
+    let seen = view.inventory.node(node)?;
+    (retained_volumes::is_enabled(view.cluster)
+        && volume.is_kept_in_prunes()
+        && Storage::of_volume(name).is_none()
+        && (seen.volumes.has(name) || !view.is_observable(node)))
+    .then_some(node)
+}
+
+/// Ends the retention of a node's volumes once it is due.
+pub(crate) fn expiry(view: &View<'_>, node: NodeId) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut waits = Vec::new();
+    for (name, since) in retained_volumes::on(view.cluster, node) {
+        let age = Duration::try_from(view.now.duration_since(since)).unwrap_or_default();
+        let remaining = view.policy().keep_replaced.saturating_sub(age);
+        if remaining.is_zero() {
+            let name = name.to_owned();
+            actions.push(Action::Commit(Command::ExpireVolume { node, name }));
+        } else {
+            waits.push(remaining.min(MAX_REQUEUE_DELAY));
+        }
+    }
+    actions.extend(waits.into_iter().min().map(Action::Requeue));
+    actions
+}
