@@ -80,7 +80,7 @@ pub const ENTRY: &str = "com.flotilla.entry";
 pub const UPDATE: &str = "com.flotilla.update";
 /// Whether the `deploy:` section in its Compose file applies to a container: `apply` or `ignore`.
 pub const DEPLOY_KEYS: &str = "com.flotilla.deploy-keys";
-/// What happens to local edits once a container has written to a bound directory: `warn`, `push` or `ignore`.
+/// What happens to local edits once a container has written to a bound directory: `push` or `ignore`.
 pub const LOCAL_EDITS: &str = "com.flotilla.local-edits";
 /// The container's policy for node failure: `move` or `hold`.
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";

@@ -7,8 +7,8 @@ use crate::protocol::error::ApiError;
 /// What a deploy does with such edits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LocalEdits {
-    /// It names them.
-    Warn,
+    /// It applies all of them, or fails if one conflicts. This is what a container without the label gets.
+    Apply,
     /// It applies them to the files that no container has changed.
     Push,
     /// It does not look for them.
@@ -18,14 +18,10 @@ pub enum LocalEdits {
 impl LocalEdits {
     /// Reads the value of the label.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
-        let all = [
-            ("warn", Self::Warn),
-            ("push", Self::Push),
-            ("ignore", Self::Ignore),
-        ];
+        let all = [("push", Self::Push), ("ignore", Self::Ignore)];
         values::keyword(text, &all).ok_or_else(|| {
             ApiError::bad_parameter(format!(
-                "label {LOCAL_EDITS}: `{text}` must be `warn`, `push` or `ignore`"
+                "label {LOCAL_EDITS}: `{text}` must be `push` or `ignore`; without the label, edits are applied unless one conflicts"
             ))
         })
     }

@@ -28,7 +28,6 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("keep-replaced", |from| &from.keep_replaced),
     ("update-order", |from| &from.update_order),
     ("deploy-keys", |from| &from.deploy_keys),
-    ("local-edits", |from| &from.local_edits),
     ("keep-revisions", |from| &from.keep_revisions),
     ("node-timeout", |from| &from.node_timeout),
     ("overlay-pool", |from| &from.overlay_pool),

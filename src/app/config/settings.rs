@@ -309,13 +309,6 @@ pub struct Settings {
     #[serde(deserialize_with = "text")]
     pub deploy_keys: Option<String>,
 
-    /// What to do about local edits to a bound directory that containers have written to: `warn` or `ignore` [default: warn]
-    ///
-    /// A warning recreates the container.
-    #[arg(long, value_name = "ACTION")]
-    #[serde(deserialize_with = "text")]
-    pub local_edits: Option<String>,
-
     /// Number of revisions to keep of each Compose project and stack, up to 100 [default: 10]
     ///
     /// Their images are not pruned.

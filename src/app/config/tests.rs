@@ -151,7 +151,6 @@ fn every_flag_is_a_variable_and_a_key() {
             "update-order" => "start-first",
             "deploy-keys" => "apply",
             "keep-revisions" => "3",
-            "local-edits" => "warn",
             "key-rotation" | "create-wait" => "1h",
             "overlay-pool" => "10.64.0.0/12",
             "default-network-driver" => "overlay",

@@ -134,11 +134,10 @@ fn stored(release: &str, part: &str) -> TempDir {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_of_each_release_is_raised_with_safe_settings() {
-    const KEYS: [&str; 7] = [
+    const KEYS: [&str; 6] = [
         "deploy-keys",
         "image-gc",
         "keep-revisions",
-        "local-edits",
         "log-max-size",
         "missing-bind",
         "node-ingress",

@@ -118,11 +118,7 @@ mod tests {
                 "image-gc=off log-max-size=off missing-bind=refuse node-ingress=off",
             ),
             (12, of_0_3, "deploy-keys=ignore"),
-            (
-                13,
-                of_0_3,
-                "deploy-keys=ignore keep-revisions=0 local-edits=ignore",
-            ),
+            (13, of_0_3, "deploy-keys=ignore keep-revisions=0"),
         ] {
             assert_eq!(upgraded(level, stored), expected, "{level}: {stored}");
         }

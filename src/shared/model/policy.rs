@@ -76,7 +76,7 @@ pub struct Policy {
     /// Whether the `deploy:` keys that Compose does not send are read from the client's files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applies_deploy_keys: bool,
-    /// Whether `up` names the local edits to a directory that containers have written to.
+    /// Only version 0.4.0 acts on it, during a rolling upgrade. No setting changes it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub warns_of_local_edits: bool,
     /// The number of revisions that are kept of each project and stack. `None` for no history.

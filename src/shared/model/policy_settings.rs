@@ -29,7 +29,7 @@ const NODE_INGRESS_MAX_BYTES: usize = 4096;
 const NODE_INGRESS_USAGE: &str = "use all, off, or constraints such as node.labels.edge==true";
 
 /// The names of all settings.
-pub const KEYS: [&str; 38] = [
+pub const KEYS: [&str; 37] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -46,7 +46,6 @@ pub const KEYS: [&str; 38] = [
     "keep-replaced",
     "update-order",
     "deploy-keys",
-    "local-edits",
     "keep-revisions",
     "node-timeout",
     "overlay-pool",
@@ -174,9 +173,6 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Sett
         "deploy-keys" => {
             policy.applies_deploy_keys = keyword(text, &[("apply", true), ("ignore", false)])?;
         }
-        "local-edits" => {
-            policy.warns_of_local_edits = keyword(text, &[("warn", true), ("ignore", false)])?;
-        }
         "keep-revisions" => policy.keep_revisions = revisions(text)?,
         "node-timeout" => policy.node_timeout = node_timeout(text)?,
         "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
@@ -239,8 +235,6 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         "update-order" => "stop-first".to_owned(),
         "deploy-keys" if policy.applies_deploy_keys => "apply".to_owned(),
         "deploy-keys" => "ignore".to_owned(),
-        "local-edits" if policy.warns_of_local_edits => "warn".to_owned(),
-        "local-edits" => "ignore".to_owned(),
         "keep-revisions" => policy.keep_revisions.unwrap_or(0).to_string(),
         "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
         "overlay-pool" => policy.overlay_pool.to_string(),
@@ -439,7 +433,6 @@ mod tests {
             ("update-order", "Start_First"),
             ("deploy-keys", "Apply"),
             ("keep-revisions", "3"),
-            ("local-edits", "Warn"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
             ("service-hostconfig", "resources"),
@@ -454,10 +447,11 @@ mod tests {
         ] {
             set_policy(&mut policy, key, text).expect(key);
         }
-        // The wait of an upgraded cluster for encryption is not a setting.
+        // These fields are not settings.
         let upgraded = Policy {
             encryption: true,
             relays_published_ports: true,
+            warns_of_local_edits: true,
             ..Policy::if_absent()
         };
         for policy in [policy.clone(), Policy::default(), upgraded] {

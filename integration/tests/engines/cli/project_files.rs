@@ -131,6 +131,10 @@ fn configuration(lab: &Lab) -> Result<()> {
     project.write("conf/run ä", "two")?;
     project.write("motd", "#2")?;
     fs::remove_file(conf.join("old"))?;
+    contains(
+        &project.run("restart web")?.error_text()?,
+        "only a new container gets",
+    )?;
     let output = up(&project)?;
     ensure!(
         !output
@@ -197,6 +201,10 @@ fn data(lab: &Lab) -> Result<()> {
     for path in ["data/sub/seed", "state"] {
         project.write(path, "3")?;
     }
+    contains(&project.run("up -d")?.error_text()?, "./data/sub/seed")?;
+    project.write("data/sub/seed", "2")?;
+    contains(&project.run("up -d")?.error_text()?, "./state")?;
+    project.write("state", "1")?;
     project.is_up_to_date()?;
     let node = project.node()?;
     let dir = project.dir().display();
@@ -220,7 +228,7 @@ fn data(lab: &Lab) -> Result<()> {
     }
     // Without its data, the project would avoid this node.
     cluster.ok(&format!("create -m 64m -e constraint:node=={node} busybox"))?;
-    contains(&up(&project)?, "the client's copy is not used")?;
+    contains(&up(&project)?, "the client's copy does not replace it")?;
     cluster.assert_output(
         "exec kept-db-1 cat /data/sub/seed /new/file /state",
         "2ww1w",
@@ -259,7 +267,7 @@ fn data(lab: &Lab) -> Result<()> {
         .ok()?;
     cluster.assert_output(
         &format!("run --rm -v {dir}/new:/n -v {dir}/state:/s busybox cat /n/file /s"),
-        "w3",
+        "w1",
     )
 }
 

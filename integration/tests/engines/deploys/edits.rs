@@ -47,15 +47,16 @@ fn up(project: &Project<'_>) -> Result<String> {
 fn on_request(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let project = worker(&cluster, "")?;
-    assert_contains(
-        &up(&project)?,
-        &[
-            "not deployed",
-            "jobs/task",
-            "jobs/new/task",
-            "flotilla files push",
-        ],
-    )?;
+    for command in ["up -d", "restart"] {
+        assert_contains(
+            &project.run(command)?.error_text()?,
+            &[
+                "no local edit was applied",
+                "./jobs/state",
+                "com.flotilla.local-edits",
+            ],
+        )?;
+    }
     let preview = project
         .flotilla("files push --dry-run ./jobs")?
         .error_text()?;
@@ -67,36 +68,32 @@ fn on_request(lab: &Lab) -> Result<()> {
     let pushed = project.flotilla("files push ./jobs")?.error_text()?;
     assert_contains(&pushed, &["Updated ./jobs/task", "Conflict ./jobs/state"])?;
     cluster.assert_output(FILES, "two-node-new-cache")?;
-    // A conflict alone does not restart the container with every `up`.
-    project.is_up_to_date()?;
 
-    project.write("jobs/state", "node-")?;
+    project.write("jobs/state", "first-")?;
+    project.is_up_to_date()?;
     project.write("jobs/task", "three-")?;
-    assert_contains(&up(&project)?, &["not deployed", "jobs/task"])?;
-    project.flotilla("files push ./jobs")?.ok()?;
+    up(&project)?;
     cluster.assert_output(FILES, "three-node-new-cache")?;
     assert_contains(&project.flotilla("files push ./jobs")?.ok()?, &["no edits"])?;
     project.is_up_to_date()?;
 
     // These files are again those with which the container was created.
     project.write("jobs/task", "hotfix-")?;
-    project.flotilla("files push ./jobs")?.ok()?;
+    project.ok("restart")?;
+    cluster.assert_output("exec shop-worker-1 cat /jobs/task", "hotfix-")?;
     project.write("jobs/task", "three-")?;
-    assert_contains(&up(&project)?, &["not deployed", "jobs/task"])?;
+    up(&project)?;
+    cluster.assert_output("exec shop-worker-1 cat /jobs/task", "three-")?;
     project.is_up_to_date()?;
-    project.flotilla("files push ./jobs")?.ok()?;
 
     std::fs::set_permissions(
         project.dir().join("jobs/task"),
         PermissionsExt::from_mode(0o755),
     )?;
-    assert_contains(&up(&project)?, &["not deployed", "jobs/task"])?;
-    project.flotilla("files push ./jobs")?.ok()?;
+    up(&project)?;
     cluster.assert_output("exec shop-worker-1 stat -c %a /jobs/task", "755")?;
-    assert_contains(
-        &project.flotilla("rollback shop 1 --dry-run")?.stderr,
-        &["keeps its current files in ./jobs"],
-    )
+    project.flotilla("rollback shop 1")?.ok()?;
+    cluster.assert_output("exec shop-worker-1 cat /jobs/task", "one-")
 }
 
 fn with_label(lab: &Lab) -> Result<()> {

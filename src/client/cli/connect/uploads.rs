@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::{self, Lookup};
 use bytes::Bytes;
-use flotilla_model::files::{Challenge, HEADER, MAX_ROUNDS, Report, concerns_files};
+use flotilla_model::files::{Challenge, HEADER, MAX_ROUNDS, Need, Report, concerns_files};
 use flotilla_transport::{Body, CollectError, collect_limited, full};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, Response, StatusCode};
@@ -61,6 +61,13 @@ pub(crate) async fn send_with_files(
         let challenge = Challenge::from_error(&read(response.into_body()).await?);
         let challenge = challenge
             .ok_or_else(|| ApiError::internal("the manager needs a newer `flotilla connect`"))?;
+        if matches!(challenge.need, Need::WritablePaths { .. })
+            && !parts.uri.path().ends_with("/restart")
+        {
+            return Err(ApiError::internal(
+                "the manager asked for files that the request does not concern",
+            ));
+        }
         let responding = respond(
             challenge,
             binds,

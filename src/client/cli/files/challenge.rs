@@ -1,6 +1,7 @@
 //! Responds to a manager's requests for the client's files.
 //!
-//! **Invariant**: a manager gets the content of a path only if the client's create or its Compose file binds that path.
+//! **Invariant**: a manager gets the content of a path only if the client's create or its Compose file binds that path. For a
+//! restart, a Compose file in a directory above the path must bind it writably.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -67,6 +68,10 @@ pub(crate) async fn respond(
                 projects.into_iter().map(read).collect()
             });
             report.volumes = Some(volumes.await?);
+        }
+        Need::WritablePaths { directory, files } => {
+            let describing = move || describe_writable(&directory, files, &*is_visible);
+            report.description = Some(spawn_blocking(describing).await?);
         }
         Need::Changes(mut checks) => {
             let changed = spawn_blocking(move || {
@@ -178,11 +183,58 @@ fn describe(
     }
 }
 
+/// Describes the writable binds inside a project's directory. The manager names the files, so they count only in their own directory.
+fn describe_writable(
+    directory: &str,
+    mut files: Vec<String>,
+    is_visible: &dyn Fn(&str) -> bool,
+) -> Description {
+    files.retain(|file| paths::parent(file) == directory && paths::clean(file) == *file);
+    let project = Project {
+        name: String::new(),
+        service: String::new(),
+        directory: directory.to_owned(),
+        files,
+    };
+    let writable = compose_file::layout(&project, is_visible)
+        .writable
+        .into_iter();
+    let sources = writable
+        .filter(|path| paths::below(path, directory).is_some() && is_visible(path))
+        .map(|path| {
+            let source = Source {
+                kind: scan::kind(&path),
+                is_linked: native(&path).is_symlink(),
+            };
+            (path, source)
+        });
+    Description {
+        sources: sources.collect(),
+        ..Description::default()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use flotilla_model::files::Hasher;
 
     use super::*;
+
+    #[cfg(unix)]
+    #[test]
+    fn a_restart_offers_only_the_projects_writable_binds() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().to_str().unwrap();
+        let file = format!("{root}/compose.yaml");
+        let text = "services: {a: {volumes: ['./data:/d', './conf:/c:ro', '../other:/o']}}";
+        std::fs::write(&file, text).unwrap();
+        let offered = |directory: &str| {
+            let description = describe_writable(directory, vec![file.clone()], &|_| true);
+            Vec::from_iter(description.sources.into_keys()).join(" ")
+        };
+        assert_eq!(offered(root), format!("{root}/data"));
+        assert_eq!(offered(&format!("{root}/elsewhere")), "");
+    }
 
     #[tokio::test]
     async fn a_manager_gets_only_bound_paths() {

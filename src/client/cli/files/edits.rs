@@ -41,7 +41,10 @@ pub(super) async fn find(
         spawn_blocking(move || compare(&base, Scan::new(&source, limits)?, salt)).await?
     };
     compared.await.unwrap_or_else(|error| Edits {
-        error: salt.map(|_| format!("{error:#}")),
+        error: Some(match salt {
+            Some(_) => format!("{error:#}"),
+            None => "its files cannot be compared".to_owned(),
+        }),
         ..Edits::default()
     })
 }

@@ -104,8 +104,7 @@ impl Containers {
                 team: team.as_deref(),
             };
             // The tests for writes take longest, so they run before this create's turn, which reuses their results.
-            if let Some(report) = report.filter(|_| self.edit_handling(&input) != LocalEdits::Push)
-            {
+            if let Some(report) = report.filter(|_| edit_handling(&input) != LocalEdits::Push) {
                 let mounts = facts.to_test_for_writes(report);
                 self.files
                     .written_among(&Vec::from_iter(&mounts), began)
@@ -125,7 +124,8 @@ impl Containers {
             for mount in facts.inside_stored_data() {
                 if self.files.lacks_subpath(&mount).await?
                     && (!facts.client_has(&mount.origin.source)
-                        || self.files.is_written(&mount).await?)
+                        || (edit_handling(&input) == LocalEdits::Ignore
+                            && self.files.is_written(&mount).await?))
                 {
                     facts.detached.insert(mount.source);
                 }
@@ -224,15 +224,15 @@ impl Containers {
             });
         }
         let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
-        let handling = self.edit_handling(&input);
+        let handling = edit_handling(&input);
         for mount in &mut plan.mounts {
             mount.pushes_edits = handling == LocalEdits::Push && mount.storage == Storage::Data;
         }
         self.attach_or_request_uploads(&mut plan, facts, report, likely, began)
             .await?;
         if let Some(report) = report.filter(|_| handling != LocalEdits::Ignore) {
-            self.warn_of_edits(&mut plan, report, input.caller.team.as_ref())
-                .await?;
+            let files = &self.files;
+            files.plan_edits(&mut plan, facts, report, handling).await?;
         }
         if let Some(project) = facts.project {
             // Each node would have its own copy of a writable file.
@@ -261,11 +261,6 @@ impl Containers {
             warnings.append(&mut plan.warnings);
         }
         Ok(created)
-    }
-
-    fn edit_handling(&self, input: &CreateInput<'_>) -> LocalEdits {
-        let label = input.wanted.label(labels::LOCAL_EDITS);
-        edits::handling(self.core.cluster().policy(), label)
     }
 
     pub(super) fn expect_description(
@@ -345,37 +340,6 @@ impl Containers {
         }
     }
 
-    /// Adds warnings about the client's edits that the container will not get.
-    async fn warn_of_edits(
-        &self,
-        plan: &mut BindPlan,
-        report: &Report,
-        team: Option<&TeamName>,
-    ) -> Result<(), Error> {
-        self.files.expect_edits(
-            plan.mounts.iter().filter(|mount| mount.is_written),
-            report,
-            team,
-        )?;
-        for mount in &mut plan.mounts {
-            let reported = report
-                .edits
-                .as_ref()
-                .and_then(|all| all.get(&mount.origin.source));
-            if let Some(edits) = reported.filter(|_| mount.is_written) {
-                mount.compared = edits.version;
-                mount.follows_edits = true;
-                plan.warnings.extend(edits::warning(mount, edits));
-            } else if let Some(version) = mount.version.filter(|_| mount.pushes_edits)
-                && self.files.is_written(mount).await?
-            {
-                let result = self.files.push(&mount.volume, version.id, true).await?;
-                plan.warnings.extend(edits::conflict_warning(mount, result));
-            }
-        }
-        Ok(())
-    }
-
     async fn create_as_planned(
         &self,
         input: CreateInput<'_>,
@@ -439,4 +403,8 @@ impl Containers {
             }
         }
     }
+}
+
+fn edit_handling(input: &CreateInput<'_>) -> LocalEdits {
+    edits::handling(input.wanted.label(labels::LOCAL_EDITS))
 }

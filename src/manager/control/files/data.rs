@@ -24,8 +24,7 @@ use super::stream::Reader;
 use crate::Error;
 
 impl Files {
-    /// Returns the containers that would get other files if they were created now, or a warning about edits. Compose prints no
-    /// other warnings than those of a create.
+    /// Returns the containers that would get other files if they were created now, or whose create would report a conflict.
     pub fn outdated<'a>(
         &'a self,
         containers: &'a [Arc<Container>],
@@ -52,7 +51,7 @@ impl Files {
                     }
                     mounts.extend(
                         own.into_iter()
-                            .filter(|it| it.follows_edits)
+                            .filter(edits::follows)
                             .map(|mount| (container, mount)),
                     );
                 }
@@ -82,34 +81,29 @@ impl Files {
         report: &Report,
         team: Option<&TeamName>,
     ) -> Result<BTreeSet<ContainerId>, Error> {
-        let cluster = self.core.cluster();
         let mut outdated = BTreeSet::new();
         let mut written = Vec::new();
         for (container, mount) in changed {
+            let handling = edits::handling(container.label(labels::LOCAL_EDITS).as_deref());
+            // The bind of a file keeps the one that a push has replaced.
+            let is_part = handling == LocalEdits::Apply && !mount.subpath().is_empty();
             // If the node does not respond, the create reports that.
-            if mount.pushes_edits
+            if handling == LocalEdits::Push
+                || is_part
                 || !(mount.is_written || self.is_written(&mount).await.unwrap_or(false))
             {
                 outdated.insert(container.id);
-            } else if edits::handling(
-                cluster.policy(),
-                container.label(labels::LOCAL_EDITS).as_deref(),
-            ) != LocalEdits::Ignore
-            {
+            } else if handling == LocalEdits::Apply {
                 written.push((container.id, mount));
             }
         }
         self.expect_edits(written.iter().map(|(_, mount)| mount), report, team)?;
         for (container, mount) in written {
-            if let Some(edits) = report
+            let found = report
                 .edits
                 .as_ref()
-                .and_then(|all| all.get(&mount.origin.source))
-                && self
-                    .has_applicable(&mount.volume, edits)
-                    .await
-                    .unwrap_or(true)
-            {
+                .and_then(|all| all.get(&mount.origin.source));
+            if found.is_some_and(|it| edits::are_pending(&mount, it).unwrap_or(true)) {
                 outdated.insert(container);
             }
         }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use flotilla_engine::Host;
 use flotilla_model::admin_api::PushResult;
-use flotilla_model::files::{Edits, Entry, FileMount, Manifest, Need, Report, Version};
+use flotilla_model::files::{Entry, FileMount, Manifest, Need, Report, Version};
 use flotilla_model::{Digest, TeamName};
-use flotilla_planner::files::edits::{self, Found};
+use flotilla_planner::files::edits::{self, Found, PushMode};
 use flotilla_planner::files::seeding::Seed;
 use flotilla_planner::files::stored::Item;
 use flotilla_state::Command;
@@ -34,7 +34,7 @@ impl Files {
         &'a self,
         volume: &'a str,
         upload: Digest,
-        is_dry_run: bool,
+        mode: PushMode,
     ) -> BoxFuture<'a, Result<PushResult, Error>> {
         Box::pin(async move {
             let host = self.data_host(volume)?;
@@ -43,17 +43,18 @@ impl Files {
             let base = self.base_in(&helper).await?;
             let wanted = self.manifest(upload).await?;
             let merge = edits::merge(&base, &wanted, read_edited(&helper, &base, &wanted).await?);
-            if !is_dry_run && (merge.base.is_some() || !merge.writes.is_empty()) {
+            if mode.writes(&merge.result) && (merge.base.is_some() || !merge.writes.is_empty()) {
                 self.check_stays_on(&host, volume)?;
                 self.core.term().files.complete.forget(host.info.id, volume);
                 // Data that no container has written to must keep following later edits.
-                if !self
-                    .update(&helper, helper.seed().await?, upload, true)
-                    .await?
-                {
+                let seed = helper.seed().await?;
+                if !self.update(&helper, seed, upload, true).await? {
                     helper
                         .write_merge(&merge, &mut self.read(upload).await?)
                         .await?;
+                    if merge.base.is_some() {
+                        helper.forget_upload(seed).await?;
+                    }
                 }
                 self.check_stays_on(&host, volume)?;
             }
@@ -62,7 +63,7 @@ impl Files {
         })
     }
 
-    /// Records a push that no container is created for, before it begins. See [`edits::checks`].
+    /// Records a push, which other containers of the volume do not know about. See [`edits::checks`].
     pub async fn note_push(&self, volume: &str, version: Version) -> Result<(), Error> {
         let step = HistoryStep::Push(volume.to_owned(), version);
         self.core.commit(Command::StepHistory { step }).await?;
@@ -88,23 +89,6 @@ impl Files {
         } else {
             Err(self.challenge(team, Need::Edits(unknown)))
         }
-    }
-
-    /// Returns true if an edit may concern a file that no container has changed. The others look like two separate databases.
-    pub(super) async fn has_applicable(&self, volume: &str, edits: &Edits) -> Result<bool, Error> {
-        if edits.count == 0 || edits.count > edits.paths.len() {
-            return Ok(edits.count > 0);
-        }
-        let helper = self.open_volume(&self.data_host(volume)?, volume).await?;
-        let base = self.base_in(&helper).await?;
-        let mut is_applicable = false;
-        for path in &edits.paths {
-            if !is_applicable && let Some(entry) = base.get(path) {
-                is_applicable = helper.find(path, entry.size()).await?.has(&entry.content);
-            }
-        }
-        helper.close().await;
-        Ok(is_applicable)
     }
 
     async fn base_in(&self, helper: &Helper) -> Result<Manifest, Error> {

@@ -207,6 +207,24 @@ impl Helper {
         self.put("seed", json!(Seed::Incomplete).to_string()).await
     }
 
+    /// Notes that the content is no longer the upload in `seed`, so that a container with that upload gets it again.
+    pub(super) async fn forget_upload(&self, seed: Option<Seed>) -> Result<(), Error> {
+        let Some(Seed::Complete {
+            upload: Some(_),
+            contents,
+            totals,
+        }) = seed
+        else {
+            return Ok(());
+        };
+        let seed = Seed::Complete {
+            upload: None,
+            contents,
+            totals,
+        };
+        self.put("seed", json!(seed).to_string()).await
+    }
+
     /// Makes the content count as written.
     pub(super) async fn forget_seed(&self) -> Result<(), Error> {
         self.put("seed", String::new()).await

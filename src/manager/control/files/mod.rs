@@ -3,6 +3,7 @@
 mod archive;
 mod collection;
 mod data;
+mod edit_requests;
 mod edits;
 mod helper;
 mod node_copies;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
+use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::json::view::View;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::files::{
@@ -14,6 +15,7 @@ use flotilla_model::files::{
 };
 use flotilla_model::inventory::RunState;
 use flotilla_model::{Digest, NodeId, Placement};
+use flotilla_planner::files::edits::{self, PushMode};
 use flotilla_planner::files::on_node;
 use flotilla_planner::files::seeding::{Seed, Update};
 use flotilla_planner::files::stored::{self, Item};
@@ -95,23 +97,52 @@ impl Files {
         })
     }
 
-    /// Restores a container's secrets, and applies the client's edits before its first start.
+    /// Restores a container's secrets, and applies the client's edits before its first start. If one of them conflicts, the container
+    /// starts without any, because no client could decide about that.
     pub async fn before_start(&self, host: &Arc<Host>, placement: &Placement) -> Result<(), Error> {
         match placement.if_lost.has_files {
-            true => self.refresh(host, placement).await,
+            true => self.refresh(host, placement, PushMode::Restore).await,
             false => Ok(()),
         }
+    }
+
+    /// Like [`Self::before_start`], for a container with files that a client starts. A conflict fails it.
+    pub fn before_requested_start<'a>(
+        &'a self,
+        host: &'a Arc<Host>,
+        placement: &'a Placement,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        // A rollback starts its containers through the API too.
+        let seen = (placement.container).and_then(|id| self.core.fleet.inventory.get(&id));
+        let name = seen.and_then(|it| it.label(labels::COMPOSE_PROJECT));
+        let cluster = self.core.cluster();
+        let is_restored = cluster.rollouts().any(|(project, rollout)| {
+            rollout.restores.is_some()
+                && name.as_ref() == Some(&project.name)
+                && project.team == placement.team
+        });
+        let mode = match is_restored {
+            true => PushMode::Restore,
+            false => PushMode::Whole,
+        };
+        self.refresh(host, placement, mode)
     }
 
     fn refresh<'a>(
         &'a self,
         host: &'a Arc<Host>,
         placement: &'a Placement,
+        mode: PushMode,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let seen = placement
                 .container
                 .and_then(|id| self.core.fleet.inventory.get(&id));
+            let label = seen.as_ref().and_then(|it| it.label(labels::LOCAL_EDITS));
+            let mode = match edits::handling(label.as_deref()) {
+                LocalEdits::Push => PushMode::Partial,
+                LocalEdits::Apply | LocalEdits::Ignore => mode,
+            };
             let refresh = match seen.map(|container| container.state) {
                 None | Some(RunState::Created) => Refresh::Always,
                 Some(state) if state.is_up() => return Ok(()),
@@ -137,15 +168,20 @@ impl Files {
             });
             self.create_volumes(host, &copies).await?;
             self.ensure(host, copies, refresh).await?;
-            for mount in &mounts {
-                // A container that has moved would undo the pushes since its deploy.
-                let is_deployed = refresh == Refresh::Always
-                    && (!placement.is_rescheduled() || placement.deploy.is_some());
-                if let Some(version) = mount.version.filter(|_| mount.pushes_edits && is_deployed) {
-                    self.push(&mount.volume, version.id, false).await?;
-                }
-            }
-            Ok(())
+            // A container that has moved would undo the pushes since its deploy.
+            let is_deployed = refresh == Refresh::Always
+                && (!placement.is_rescheduled() || placement.deploy.is_some());
+            let edited = Vec::from_iter(mounts.iter().filter_map(|mount| {
+                let version = mount
+                    .version
+                    .filter(|_| mount.pushes_edits && is_deployed)?;
+                let complete = term.files.complete.get(host.info.id, &mount.volume);
+                let is_in_place = mode != PushMode::Partial
+                    && !mount.is_written
+                    && complete.is_some_and(|(_, has)| has == Some(version.id));
+                (!is_in_place).then_some((mount, version))
+            }));
+            self.apply(&edited, mode).await
         })
     }
 
@@ -385,7 +421,9 @@ impl<'a> VolumeCopy<'a> {
                 mount_points: Vec::new(),
                 nested: Vec::new(),
             });
-            copy.upload = copy.upload.or(mount.version.map(|version| version.id));
+            // Only a push changes written data.
+            let version = mount.version.filter(|_| !mount.is_written);
+            copy.upload = copy.upload.or(version.map(|version| version.id));
         }
         copies
     }

@@ -8,11 +8,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::extensions::labels;
 use api_compat::extensions::local_edits::LocalEdits;
-use flotilla_model::Policy;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{PushConflict, PushResult};
 use flotilla_model::files::{Check, Content, Edits, Entry, FileMount, Manifest, list_paths};
 use flotilla_model::inventory::Container;
 use flotilla_state::Cluster;
+
+/// The reason for the only conflict that is not a container's change.
+const REMOVAL: &str = "a push removes no files";
+
+/// What a push does if there are conflicts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PushMode {
+    /// It never writes.
+    DryRun,
+    /// It writes the other edits.
+    Partial,
+    /// It writes nothing.
+    Whole,
+    /// Like [`Self::Whole`], but the files that a later release has added are no conflict.
+    Restore,
+}
 
 /// What a node has at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,16 +52,16 @@ pub struct Merge {
     pub result: PushResult,
 }
 
-/// Returns what to do with the edits for a container with this value of the label.
-pub fn handling(policy: &Policy, label: Option<&str>) -> LocalEdits {
-    let default = if policy.warns_of_local_edits {
-        LocalEdits::Warn
-    } else {
-        LocalEdits::Ignore
-    };
+/// Returns what to do with the edits for a container with this value of the label. Stored containers may have any value.
+pub fn handling(label: Option<&str>) -> LocalEdits {
     label
         .and_then(|text| LocalEdits::parse(text).ok())
-        .unwrap_or(default)
+        .unwrap_or(LocalEdits::Apply)
+}
+
+/// Returns true if a change on the client may concern a mount.
+pub fn follows(mount: &FileMount) -> bool {
+    mount.follows_edits || mount.is_written
 }
 
 /// Returns the checks that show whether a client may have edits to a container's mount. After a push, its files may differ from
@@ -64,24 +80,60 @@ pub fn checks(cluster: &Cluster, container: &Container, mount: &FileMount) -> Ve
     [mount.check()].into_iter().chain(pushed).collect()
 }
 
-/// Returns the warning about edits that a new container does not get.
-pub fn warning(mount: &FileMount, edits: &Edits) -> Option<String> {
-    // Only the name of the volume finds the data from another checkout.
-    let path = &mount.origin.path;
-    let volume = &mount.volume;
-    let label = labels::LOCAL_EDITS;
-    if let Some(error) = &edits.error {
-        return Some(format!(
-            "any local edits to {path} were not deployed, and cannot be listed: {error:.500}"
-        ));
+/// Returns true if a client has edits. Fails if it cannot tell.
+pub fn are_pending(mount: &FileMount, edits: &Edits) -> Result<bool, ApiError> {
+    match &edits.error {
+        Some(error) => Err(ApiError::conflict(format!(
+            "cannot tell whether {} has local edits: {error:.500}. Correct that, or set the label {} to `ignore` to keep the \
+             node's files",
+            mount.origin.path,
+            labels::LOCAL_EDITS
+        ))),
+        None => Ok(edits.count > 0),
     }
-    (edits.count > 0).then(|| {
-        format!(
-            "these local edits were not deployed, because a container has written to {path}: {}. Apply them with \
-             `flotilla files push {volume} {path}`, or set the label {label} to push or ignore",
-            list_paths(path, &edits.paths, edits.count)
-        )
-    })
+}
+
+/// Fails if a push has conflicts.
+pub fn check_conflicts(mount: &FileMount, result: &PushResult) -> Result<(), ApiError> {
+    if result.conflicts.is_empty() {
+        return Ok(());
+    }
+    // Only the name of the volume finds the data from any directory.
+    let path = &mount.origin.path;
+    let paths = Vec::from_iter(result.conflicts.iter().map(|it| it.path.clone()));
+    let removals = match result.conflicts.iter().any(|it| it.reason == REMOVAL) {
+        true => " A file that you have removed must be removed in the container too.",
+        false => "",
+    };
+    Err(ApiError::conflict(format!(
+        "no local edit was applied, because these conflict with the node's files: {}.{removals} Set the label {} to `ignore` \
+         to keep the node's files, or to `push` to apply only the other edits. `flotilla files push --dry-run {} {path}` shows \
+         each conflict",
+        list_paths(path, &paths, paths.len()),
+        labels::LOCAL_EDITS,
+        mount.volume
+    )))
+}
+
+/// Returns the error for edits in a path whose data the request does not let the client upload.
+pub fn out_of_reach(mount: &FileMount) -> ApiError {
+    ApiError::conflict(format!(
+        "{} has local edits that this command cannot apply: run `flotilla files push {} {}` first, or set the label {} to \
+         `ignore` to keep the node's files",
+        mount.source,
+        mount.volume,
+        mount.origin.source,
+        labels::LOCAL_EDITS
+    ))
+}
+
+/// Returns the error for a restart with edits to a copy, which other containers and revisions may share.
+pub fn needs_new_container(mount: &FileMount) -> ApiError {
+    ApiError::conflict(format!(
+        "{} has local edits, which only a new container gets, so nothing was restarted: run `docker compose up -d`, or create \
+         the container again. To keep its files, stop and start it",
+        mount.origin.path
+    ))
 }
 
 /// Returns the warning about the conflicts of a container that gets all other edits.
@@ -139,7 +191,7 @@ pub fn merge(base: &Manifest, wanted: &Manifest, mut found: BTreeMap<String, Fou
             None | Some(Found::Missing) => drop(removed.insert(entry.path.clone())),
             Some(_) if entry.content == Content::Directory => {}
             // The archive API of engines cannot remove a file.
-            Some(_) => merge.add_conflict(entry, "a push removes no files"),
+            Some(_) => merge.add_conflict(entry, REMOVAL),
         }
     }
     let files = merge
@@ -152,6 +204,18 @@ pub fn merge(base: &Manifest, wanted: &Manifest, mut found: BTreeMap<String, Fou
         .ok()
         .filter(|next| next != base);
     merge
+}
+
+impl PushMode {
+    /// Returns true if a merge with this result is written.
+    pub fn writes(self, result: &PushResult) -> bool {
+        match self {
+            Self::DryRun => false,
+            Self::Partial => true,
+            Self::Whole => result.conflicts.is_empty(),
+            Self::Restore => result.conflicts.iter().all(|it| it.reason == REMOVAL),
+        }
+    }
 }
 
 impl Found {
@@ -288,6 +352,40 @@ mod tests {
             assert_eq!(merged.result.updated.join(" "), updated, "{case}");
             assert_eq!(refused.join(" "), conflicts, "{case}");
             assert_eq!(merged.base.unwrap_or(base), next, "{case}");
+        }
+    }
+
+    #[test]
+    fn one_conflict_keeps_all_edits_out() {
+        use PushMode::{DryRun, Partial, Restore, Whole};
+        let base = tree("a=1 b=1");
+        for (client, node, expected) in [
+            ("a=2 b=1", "a=1 b=3 cache=1", &[Partial, Whole, Restore][..]),
+            ("a=2 b=2", "a=1 b=3", &[Partial][..]),
+            ("a=2", "a=1 b=1", &[Partial, Restore][..]),
+        ] {
+            let on_node = tree(node);
+            let found = on_node
+                .entries()
+                .iter()
+                .map(|it| (it.path.clone(), Found::Entry(it.clone())));
+            let result = merge(&base, &tree(client), found.collect()).result;
+            let writing = [DryRun, Partial, Whole, Restore]
+                .into_iter()
+                .filter(|it| it.writes(&result));
+            assert_eq!(Vec::from_iter(writing), expected, "{client} | {node}");
+        }
+    }
+
+    #[test]
+    fn edits_are_applied_unless_the_label_has_a_current_value() {
+        for (label, expected) in [
+            (None, LocalEdits::Apply),
+            (Some("warn"), LocalEdits::Apply),
+            (Some("push"), LocalEdits::Push),
+            (Some("ignore"), LocalEdits::Ignore),
+        ] {
+            assert_eq!(handling(label), expected, "{label:?}");
         }
     }
 

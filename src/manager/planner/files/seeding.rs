@@ -1,6 +1,6 @@
 //! Decides whether the client's content is written into a volume.
 //!
-//! **Invariant**: once a container has added, changed or removed any file, nothing is written unless the user [asks for it](super::edits).
+//! **Invariant**: once a container has added, changed or removed any file, only the client's [edits](super::edits) are written.
 //! Merging two versions of a database file by file would corrupt it.
 
 use std::collections::BTreeSet;

@@ -177,7 +177,7 @@ impl Facts<'_> {
                 mount.storage == Storage::Data && self.data.iter().all(|it| it.volume != *volume);
             let detail = match mount.version {
                 _ if mount.is_written => {
-                    "a container has written to it, so the client's copy is not used"
+                    "a container has written to it, so the client's copy does not replace it"
                 }
                 _ if !is_new => return None,
                 Some(_) => {
@@ -195,6 +195,11 @@ impl Facts<'_> {
     /// Returns true if the client has something to upload at a path.
     pub fn client_has(&self, path: &str) -> bool {
         self.client.has(path)
+    }
+
+    /// Returns true if the client has files at a path. A fresh checkout has an empty directory, which is no edit.
+    pub fn client_has_files(&self, path: &str) -> bool {
+        self.client_has(path) && self.kind(path) != Some(&SourceKind::EmptyDirectory)
     }
 
     /// Decides about a source that no reachable node has.

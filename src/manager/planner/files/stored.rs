@@ -55,7 +55,7 @@ impl Data {
             version: None,
             is_written: false,
             follows_edits: false,
-            compared: None,
+            unedited: None,
             pushes_edits: false,
             known_data: Vec::new(),
         }

@@ -6,6 +6,7 @@ pub(crate) mod routes;
 pub(crate) mod volume_labels;
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_model::files::{HEADER, Report};
 use flotilla_planner::access::roles::Permission;
 use http::HeaderMap;
@@ -22,6 +23,17 @@ pub(crate) fn report(headers: &HeaderMap) -> Result<Option<Report>, ApiError> {
     report
         .transpose()
         .map_err(|error| ApiError::bad_parameter(format!("invalid header {HEADER}: {error}")))
+}
+
+/// Returns the report of a restart whose client may deploy its edits.
+pub(crate) fn report_of_restart(exchange: &Exchange) -> Result<Option<Report>, ApiError> {
+    let caller = &exchange.peer.caller;
+    let applies = exchange.route.operation == Operation::ContainerRestart
+        && Permission::Deploy.is_held_by(caller.role, caller.team.is_some());
+    match applies {
+        true => report(exchange.headers()),
+        false => Ok(None),
+    }
 }
 
 /// Returns the service spec of a request with the uploads for its binds, and the warnings about them.

@@ -12,6 +12,7 @@ use flotilla_model::files::paths::below;
 use flotilla_model::files::{Need, Report, Storage, Wanted};
 use flotilla_model::{Caller, Digest, ManagerId};
 use flotilla_planner::access::roles::Permission;
+use flotilla_planner::files::edits::PushMode;
 use flotilla_planner::files::stored;
 use flotilla_runtime::spawn::run_to_completion;
 use flotilla_transport::Body;
@@ -162,8 +163,12 @@ async fn push(
     // An interrupted write would leave a truncated file.
     let files = Arc::clone(files);
     let name = name.to_owned();
-    let pushed =
-        run_to_completion(async move { files.push(&name, upload.id, is_dry_run).await }).await;
+    let mode = if is_dry_run {
+        PushMode::DryRun
+    } else {
+        PushMode::Partial
+    };
+    let pushed = run_to_completion(async move { files.push(&name, upload.id, mode).await }).await;
     let pushed =
         pushed.ok_or_else(|| ApiError::internal("internal error: see the manager's log"))?;
     reply::ok_json(&pushed.map_err(from_manager)?)

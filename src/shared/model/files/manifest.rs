@@ -176,6 +176,17 @@ impl Manifest {
         hasher.finish()
     }
 
+    /// Returns the [contents](Self::contents) that one path of this tree has as a tree of its own.
+    pub fn contents_of(&self, path: &str) -> Digest {
+        let part = self.0.iter().filter_map(|entry| {
+            Some(Entry {
+                path: super::paths::below(&entry.path, path)?.to_owned(),
+                ..entry.clone()
+            })
+        });
+        Self(part.collect()).contents()
+    }
+
     /// Returns this tree without the `removed` paths, and with the `changed` entries.
     pub fn with(
         &self,
@@ -325,6 +336,16 @@ mod tests {
         let manifest = tree(&["a.b=1", "a/z>../..", "a", ""]).unwrap();
         let paths: Vec<_> = manifest.entries().iter().map(|it| &it.path).collect();
         assert_eq!(paths, ["", "a", "a/z", "a.b"]);
+    }
+
+    #[test]
+    fn a_part_has_the_contents_of_its_own_tree() {
+        let whole = tree(&["", "a", "a/b=1", "ab=2"]).unwrap();
+        assert_eq!(
+            whole.contents_of("a"),
+            tree(&["", "b=1"]).unwrap().contents()
+        );
+        assert_eq!(whole.contents_of("ab"), tree(&["=2"]).unwrap().contents());
     }
 
     #[test]

@@ -52,13 +52,13 @@ pub struct FileMount {
     pub volume: String,
     /// The client's content, if any is used.
     pub version: Option<Version>,
-    /// A container has written to the volume, so the client's content no longer matters.
+    /// A container has written to the volume, so only the client's edits matter.
     pub is_written: bool,
     /// A change on the client makes the container outdated.
     pub follows_edits: bool,
-    /// The client's content when it was last compared with a written volume.
+    /// The client's content when it had no edits for a written volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compared: Option<Version>,
+    pub unedited: Option<Version>,
     /// The client's content is merged into the volume even if a container has written to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pushes_edits: bool,
@@ -172,7 +172,7 @@ impl FileMount {
     pub fn check(&self) -> Check {
         Check {
             source: self.origin.source.clone(),
-            version: self.version.or(self.compared),
+            version: self.version.or(self.unedited),
         }
     }
 

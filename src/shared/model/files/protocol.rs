@@ -16,17 +16,18 @@ use crate::{Digest, NodeId};
 
 /// The request header that carries a [`Report`].
 pub const HEADER: &str = "flotilla-files";
-/// Limits the challenges for one request. A create needs up to three, unless nodes or uploads change meanwhile.
-pub const MAX_ROUNDS: usize = 6;
+/// Limits the challenges for one request. A create needs up to five, unless nodes or uploads change meanwhile.
+pub const MAX_ROUNDS: usize = 8;
 /// The argument with which a manager starts its own program for a [`LocalRead`].
 pub const READER_COMMAND: &str = "read-client-files";
 
-/// Returns true for the requests that take a report: creates, service updates, and the requests by which Compose finds
-/// outdated containers and volumes.
+/// Returns true for the requests that take a report: creates, restarts, service updates, and the requests by which Compose
+/// finds outdated containers and volumes.
 pub fn concerns_files(operation: Operation, query: &str) -> bool {
     matches!(
         operation,
         Operation::ContainerCreate
+            | Operation::ContainerRestart
             | Operation::ServiceCreate
             | Operation::ServiceUpdate
             | Operation::VolumeInspect
@@ -167,6 +168,13 @@ pub enum Need {
     Edits(BTreeMap<String, String>),
     /// The volumes of the projects with these values of [`labels::COMPOSE_FILES`].
     Volumes(BTreeSet<String>),
+    /// A [`Description`] of the writable binds inside a project's directory. It is for a restart, which names no paths.
+    WritablePaths {
+        /// See [`Project::directory`](super::Project::directory).
+        directory: String,
+        /// See [`Project::files`](super::Project::files).
+        files: Vec<String>,
+    },
 }
 
 /// A path to upload.

@@ -184,6 +184,7 @@ async fn start(
     last: &'static str,
 ) -> Outcome {
     let containers = &proxy.manager.containers;
+    let report = crate::files::report_of_restart(&exchange)?.map(Box::new);
     let changing = containers.changing(&container).map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
     let is_repeated = exchange.attempt.is_repeated;
@@ -215,10 +216,19 @@ async fn start(
         if let Some(placement) = placement.filter(|_| host.is_up()) {
             let files = &proxy.manager.files;
             let takes_effect = !has_started && (last == "restart" || !container.state.is_up());
-            if placement.if_lost.has_files && takes_effect {
-                files.check_copies(&container, &placement).await?;
+            if placement.if_lost.has_files {
+                if takes_effect {
+                    files.check_copies(&container, &placement).await?;
+                }
+                files.before_requested_start(&host, &placement).await?;
+                // Nobody's files go into another owner's data.
+                if let Some(report) = &report
+                    && takes_effect
+                    && placement.team == caller.team
+                {
+                    files.before_restart(&container, &placement, report).await?;
+                }
             }
-            files.before_start(&host, &placement).await?;
             if placement.if_lost.socket.is_some() {
                 containers
                     .prepare_socket(&host, &placement, container.id)
