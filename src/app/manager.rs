@@ -111,6 +111,7 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         configured_names: config.configured_names(),
         switch_images,
         forwards_ports: config.entry_point != Scope::Off,
+        moves_through_keepers: true,
         has_ingress: config.entry_point != Scope::Off
             && config
                 .entry_point_address

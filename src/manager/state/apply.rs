@@ -342,6 +342,9 @@ impl Cluster {
             Command::RetainVolume { node, name } => {
                 crate::retained_volumes::remove(self, node, name)
             }
+            Command::RetainMoveSource { node, name } => {
+                Ok(crate::retained_volumes::keep_source(self, node, name))
+            }
             Command::ExpireVolume { node, name } => {
                 Ok(crate::retained_volumes::expire(self, node, name))
             }

@@ -599,6 +599,13 @@ pub enum Command {
         /// The volume's name.
         name: String,
     },
+    /// Retains the source copy of a volume that was moved as an archive.
+    RetainMoveSource {
+        /// The source node.
+        node: NodeId,
+        /// The volume's name.
+        name: String,
+    },
     /// Has a node delete a volume, if it is still retained.
     ExpireVolume {
         /// The node.

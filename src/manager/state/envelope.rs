@@ -52,6 +52,8 @@ pub(crate) const CREDENTIALS: u32 = 14;
 pub(crate) const LEFTOVERS: u32 = 14;
 /// The feature level that adds the owners of the ports that managers forward to containers.
 pub(crate) const FORWARDED_PORTS: u32 = 14;
+/// The feature level at which keepers carry out volume moves to any node.
+pub(crate) const KEEPER_MOVES: u32 = 14;
 /// The feature level that adds retained volumes.
 pub(crate) const RETAINED_VOLUMES: u32 = 14;
 /// The feature level at which unprotected volumes of a removed node are held too.
@@ -115,7 +117,10 @@ impl Command {
             *level
         } else if matches!(self, Self::Encrypt { .. }) {
             ENCRYPTION
-        } else if matches!(self, Self::RetainVolume { .. } | Self::ExpireVolume { .. }) {
+        } else if matches!(
+            self,
+            Self::RetainVolume { .. } | Self::RetainMoveSource { .. } | Self::ExpireVolume { .. }
+        ) {
             RETAINED_VOLUMES
         } else if matches!(self, Self::SettleLeftovers { .. }) {
             LEFTOVERS

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::deferred::DeferredJob;
 use crate::envelope::FENCING_FOR_AUTO;
-use crate::{Change, Cluster, Refusal, VOLUME_RECOVERY, volume_holds};
+use crate::{Change, Cluster, Refusal, VOLUME_RECOVERY, volume_holds, volume_moves};
 
 /// A change to a volume's [`Protection`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +158,15 @@ pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) ->
         let pairing = |it: &Volume| it.protection.standby.map(|it| it.pairing);
         let primary = volume.primary();
         let before = pairing(&volume);
+        let former = volume.protection.standby;
         apply(cluster, primary, &mut volume.protection, step);
+        if pairing(&volume) != before {
+            volume_moves::note_standby(cluster, &volume, former);
+            // A standby that serves only a move has no earlier copy that another directory could replace.
+            if former.is_none() && volume.options().replica.is_none() {
+                volume.protection.arrival = None;
+            }
+        }
         if volume_holds::was_recovered(cluster) && pairing(&volume) != before {
             cluster.pairings_since_recovery.extend(pairing(&volume));
         }

@@ -49,6 +49,16 @@ pub(super) fn remove(cluster: &mut Cluster, node: NodeId, name: String) -> Resul
     Ok(Change::VolumeRemoved(name))
 }
 
+/// Retains the source copy of a volume that was moved as an archive, unless it is in use again.
+pub(super) fn keep_source(cluster: &mut Cluster, node: NodeId, name: String) -> Change {
+    let is_due = deferred::deferred_volumes_on(cluster, node).any(|it| it == name);
+    let is_recorded = cluster.volumes_on(node).any(|it| it.spec.name == name);
+    if volume_moves::settle_archived(cluster, node, &name) && is_due && !is_recorded {
+        retain(cluster, node, name);
+    }
+    Change::Node(node)
+}
+
 /// Has a node delete a volume, unless it is no longer retained.
 pub(super) fn expire(cluster: &mut Cluster, node: NodeId, name: String) -> Change {
     if is_retained(cluster, node, &name) {
@@ -59,7 +69,7 @@ pub(super) fn expire(cluster: &mut Cluster, node: NodeId, name: String) -> Chang
 }
 
 /// Retains a node's volume, whose record must not include that node.
-pub(super) fn retain(cluster: &mut Cluster, node: NodeId, name: String) {
+fn retain(cluster: &mut Cluster, node: NodeId, name: String) {
     let removal = DeferredJob::RemoveVolume { name: name.clone() };
     cluster.deferred.remove(&(node, removal));
     cluster.superseded_volumes.insert((node, name.clone()));

@@ -11,9 +11,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_model::{NodeId, Placement, RequestId, VolumeLocation, VolumeMove, VolumeMovePhase};
+use flotilla_model::{
+    NodeId, Placement, RequestId, Standby, Volume, VolumeLocation, VolumeMove, VolumeMovePhase,
+};
 use jiff::{SignedDuration, Timestamp};
 
+use crate::envelope::KEEPER_MOVES;
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, OWNERS, VOLUME_RECOVERY, deferred, nodes, placements, protection,
@@ -43,6 +46,17 @@ pub fn volume_move_of<'a>(cluster: &'a Cluster, volume: &str) -> Option<&'a Arc<
     let moves = cluster.volume_moves();
     let matching = moves.filter(|one| one.volumes.contains(volume));
     matching.max_by_key(|one| (one.is_open(), one.since))
+}
+
+/// Returns the destination of a volume that is being copied.
+pub fn destination_of(cluster: &Cluster, volume: &str) -> Option<NodeId> {
+    let moving = volume_move_of(cluster, volume)?;
+    moving.is_copying().then_some(moving.to)
+}
+
+/// Returns true if a move may make its destination a volume's standby.
+pub fn may_lend_standby(cluster: &Cluster) -> bool {
+    cluster.feature_level() >= KEEPER_MOVES
 }
 
 /// Returns the open move that a container waits for.
@@ -146,9 +160,49 @@ pub(super) fn abort_volume_move(
         let name = name.clone();
         defer_if_member(cluster, known.to, DeferredJob::RemoveVolume { name });
     }
+    restore_standbys(cluster, &known);
     remove_move_helpers(cluster, &known);
     set_phase(cluster, &known, VolumeMovePhase::Aborted { why });
     Ok(Change::VolumeMove(id))
+}
+
+/// Records a volume's former standby, if its new one is the destination of its move.
+pub(super) fn note_standby(cluster: &mut Cluster, volume: &Volume, former: Option<Standby>) {
+    let name = &volume.spec.name;
+    let new = volume.protection.standby.map(|it| it.node);
+    let moving = volume_move_of(cluster, name).filter(|it| it.is_copying() && Some(it.to) == new);
+    if let Some(moving) = moving.filter(|_| may_lend_standby(cluster)) {
+        let mut moving = VolumeMove::clone(moving);
+        moving.former_standbys.entry(name.clone()).or_insert(former);
+        cluster.volume_moves.insert(moving.id, Arc::new(moving));
+    }
+}
+
+/// Gives volumes their former standbys back, whose copies are complete. One that is being promoted stays.
+fn restore_standbys(cluster: &mut Cluster, known: &VolumeMove) {
+    for (name, former) in &known.former_standbys {
+        let former = former.filter(|it| it.node != known.to && cluster.node(it.node).is_some());
+        let Some((former, volume)) = former.zip(cluster.volume(name)) else {
+            continue;
+        };
+        let mut volume = Volume::clone(volume);
+        if volume.protection.standby.is_none_or(|it| it.seal.is_none()) {
+            let epoch = protection::next_number(cluster, &volume.protection);
+            volume.protection.standby = Some(Standby { epoch, ..former });
+            cluster.put_volume(volume);
+        }
+    }
+}
+
+/// Records that the source copy of an [archived](VolumeMove::archived) volume needs no more attention. Returns true if it did.
+pub(super) fn settle_archived(cluster: &mut Cluster, node: NodeId, name: &str) -> bool {
+    let last = last_move_from(cluster, node, name).filter(|it| it.archived.contains(name));
+    let Some(mut last) = last.map(|it| VolumeMove::clone(it)) else {
+        return false;
+    };
+    last.archived.remove(name);
+    cluster.volume_moves.insert(last.id, Arc::new(last));
+    true
 }
 
 /// Marks an aborted move as failed, which unblocks its containers.
@@ -167,6 +221,7 @@ pub(super) fn end_volume_move(cluster: &mut Cluster, id: RequestId) -> Change {
 pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Result<(), Refusal> {
     let known = cluster.volume_moves.get(&id).cloned();
     let known = known.ok_or(Refusal::NoSuchVolumeMove)?;
+    let mut archived = BTreeSet::new();
     match known.phase {
         VolumeMovePhase::Copying => {}
         VolumeMovePhase::Moved => return Ok(()),
@@ -181,7 +236,16 @@ pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Resu
         };
         let standby = volume.protection.standby;
         let flushed = standby.filter(|it| it.node == known.to && it.flushed == Some(id));
-        let moved = protection::relocated(volume, known.to, flushed.map(|it| it.pairing));
+        let mut volume = Volume::clone(volume);
+        if known.former_standbys.get(name) == Some(&None) {
+            // A standby that only served the move does not make the volume a protected one.
+            volume.protection.standby = None;
+            volume.protection.identity = None;
+        }
+        if flushed.is_none() && may_lend_standby(cluster) {
+            archived.insert(name.clone());
+        }
+        let moved = protection::relocated(&volume, known.to, flushed.map(|it| it.pairing));
         cluster.put_volume(moved);
         let name = name.clone();
         defer_if_member(cluster, known.from, DeferredJob::RemoveVolume { name });
@@ -194,7 +258,11 @@ pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Resu
         }
     }
     remove_move_helpers(cluster, &known);
-    set_phase(cluster, &known, VolumeMovePhase::Moved);
+    let moved = VolumeMove {
+        archived,
+        ..VolumeMove::clone(&known)
+    };
+    set_phase(cluster, &moved, VolumeMovePhase::Moved);
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Realm, RequestId};
+use crate::{NodeId, Realm, RequestId, Standby};
 
 /// Volumes that move together because their containers must share a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,12 @@ pub struct VolumeMove {
     pub since: Timestamp,
     /// The current phase.
     pub phase: VolumeMovePhase,
+    /// The volumes whose standby the destination has become for this move, each with the standby that it had before.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_standbys: BTreeMap<String, Option<Standby>>,
+    /// The volumes that were moved as archives, which lack some attributes, until their source copies are dealt with.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub archived: BTreeSet<String>,
 }
 
 /// The phase of a volume move.

@@ -78,6 +78,7 @@ impl World {
             prefix_names: false,
             configured_names: Default::default(),
             has_ingress: false,
+            moves_through_keepers: false,
             forwards_ports: false,
             switch_images: program_images(),
         };

@@ -62,6 +62,8 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
         )
     };
     setxattr(file(&from)?, CAPABILITY, &MAY_BIND, XattrFlags::empty())?;
+    // Engines leave this one out of archives.
+    setxattr(file(&from)?, "user.tier", b"one", XattrFlags::empty())?;
     let planned = cluster
         .flotilla(&format!("volume move data {to} --dry-run"))?
         .ok()?;
@@ -84,6 +86,9 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     let mut capability = [0_u8; MAY_BIND.len()];
     getxattr(file(&to)?, CAPABILITY, &mut capability)?;
     ensure!(capability == MAY_BIND, "{capability:?}");
+    let mut tier = [0_u8; 3];
+    getxattr(file(&to)?, "user.tier", &mut tier)?;
+    ensure!(tier == *b"one", "{tier:?}");
     cluster.assert_output("volume inspect -f {{.Labels.tier}} data", "one")?;
     cluster.assert_output("ps -a --format {{.Names}} --filter name=db", "db")?;
     let helpers =

@@ -23,7 +23,7 @@ pub(super) fn summary(started: &VolumeMove) -> String {
 /// Describes the progress of the copy.
 pub(super) fn progress(status: &VolumeMove) -> String {
     match (status.copied_bytes, status.checked_bytes) {
-        (None | Some(0), _) => "stopping containers".to_owned(),
+        (None | Some(0), _) => "stopping containers and copying".to_owned(),
         (Some(copied), None | Some(0)) => format!("{} copied", Memory(copied)),
         (Some(_), Some(checked)) => format!("{} compared", Memory(checked)),
     }
@@ -54,7 +54,7 @@ mod tests {
         status.state = VolumeMoveState::Copying;
         status.containers.clear();
         assert_eq!(summary(&status), "data, log moves from host1 to host2");
-        assert_eq!(progress(&status), "stopping containers");
+        assert_eq!(progress(&status), "stopping containers and copying");
         status.copied_bytes = Some(512 << 20);
         assert_eq!(progress(&status), "512MiB copied");
         status.checked_bytes = Some(1 << 20);

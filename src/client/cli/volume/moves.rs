@@ -95,6 +95,9 @@ async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), E
                 let volumes = status.volumes.join(", ");
                 let node = status.to;
                 writeln!(out, "moved: {volumes} is on {node}")?;
+                if !status.message.is_empty() {
+                    writeln!(out, "warning: {}", status.message)?;
+                }
                 return Ok(());
             }
             VolumeMoveState::Moved => {

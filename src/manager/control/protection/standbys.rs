@@ -6,8 +6,8 @@ use flotilla_model::NodeId;
 use flotilla_planner::protection::{copies, copy_of, keeper_obstacle, primary_status};
 use flotilla_planner::scheduler::StandbyGroup;
 use flotilla_runtime::clock;
-use flotilla_state::MoveReason;
 use flotilla_state::protection::ProtectionStep;
+use flotilla_state::{MoveReason, volume_moves};
 
 use super::{Protector, record};
 use crate::Error;
@@ -44,6 +44,7 @@ impl Protector {
                 if before.map(|it| it.node) != Some(node)
                     && volume.options().replica.is_some()
                     && volume.protection.hold.is_none()
+                    && volume_moves::destination_of(&cluster, name).is_none()
                     && self.with_statuses(term, |view, statuses| {
                         copies::may_begin(view, statuses, node, name)
                     })

@@ -9,7 +9,7 @@ use api_compat::extensions::labels;
 use flotilla_model::{NodeId, Volume};
 use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::CopyStatus;
-use flotilla_state::{protection, volume_holds};
+use flotilla_state::{protection, volume_holds, volume_moves};
 
 use super::{Statuses, copy_of, has_keeper, primary_status};
 use crate::view::{View, volumes};
@@ -26,6 +26,8 @@ pub fn is_obsolete(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &st
     };
     match volume.protection.standby {
         _ if volume.protection.hold.is_some() || is_disputed(view, statuses, node, name) => false,
+        // If the move fails, the former standby takes its place again.
+        Some(_) if is_displaced(view, node, name) => false,
         Some(standby) => standby.node != node && has_verified_copy(statuses, volume),
         None => volume.primary().is_some_and(|primary| {
             view.is_observable(primary)
@@ -153,6 +155,12 @@ pub fn must_outlast_node(view: &View<'_>, statuses: &Statuses, node: NodeId) -> 
     is_silent(view, statuses, node)
         || last_on(view, statuses, node).is_some()
         || protection::volumes(view.cluster).any(|it| is_needed(it))
+}
+
+fn is_displaced(view: &View<'_>, node: NodeId, name: &str) -> bool {
+    let moving = volume_moves::volume_move_of(view.cluster, name).filter(|it| it.is_copying());
+    let former = moving.and_then(|it| *it.former_standbys.get(name)?);
+    former.is_some_and(|it| it.node == node)
 }
 
 fn is_unknown(view: &View<'_>, name: &str, copy: &CopyStatus) -> bool {

@@ -9,6 +9,7 @@
 //! | [`whereabouts`] | where the data is after a node's removal or a restore of the managers |
 //! | [`labels`] | labels for a volume that exists |
 //! | [`compose`] | such labels in Compose files |
+//! | [`moves`] | which volumes the keepers move |
 //! | [`names`] | the paths of data directories |
 //! | [`retention`] | how long a removed volume can be brought back |
 //! | [`status`] | what operators see |
@@ -19,6 +20,7 @@ pub mod copies;
 pub mod failover;
 pub mod job_nodes;
 pub mod labels;
+pub mod moves;
 pub mod names;
 pub mod retention;
 pub mod status;
@@ -36,6 +38,7 @@ use flotilla_protocol::agent::Kind;
 use flotilla_protocol::keeper::{CHECK_INTERVAL, Consistency, CopyStatus, PrimaryStatus, Status};
 use flotilla_protocol::lease::SILENCE;
 use flotilla_state::protection::{self, ProtectionStep};
+use flotilla_state::volume_moves;
 
 use crate::agents::ingress::remote_address;
 use crate::overlay::Program;
@@ -140,7 +143,8 @@ fn standby_step(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Option
     if let Some(seal) = standby.seal {
         return Some(ProtectionStep::Unseal(seal));
     }
-    if volume.options().replica.is_none() {
+    let destination = volume_moves::destination_of(view.cluster, &volume.spec.name);
+    if volume.options().replica.is_none() && destination != Some(standby.node) {
         let previous = Some(standby.pairing);
         let node = None;
         return Some(ProtectionStep::SetStandby { previous, node });

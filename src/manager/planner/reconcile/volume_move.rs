@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use flotilla_model::{NodeId, VolumeMove};
 use flotilla_state::{
-    Command, DeferredJob, deferred, protection, superseded, volume_holds, volume_moves,
+    Command, DeferredJob, deferred, protection, retained_volumes, superseded, volume_holds,
+    volume_moves,
 };
 
 use super::{Action, Job};
@@ -50,7 +51,7 @@ fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
 }
 
 /// Returns the command that keeps a node's former copy for good, as a superseded volume. Its destination has failed
-/// since the move, and may have lost what was not on its disk yet.
+/// since the move, and may have lost what was not on its disk yet. Otherwise, the original of an archive is retained.
 pub(super) fn rescue(view: &View<'_>, node: NodeId, job: &DeferredJob) -> Option<Command> {
     let DeferredJob::RemoveVolume { name } = job else {
         return None;
@@ -58,6 +59,15 @@ pub(super) fn rescue(view: &View<'_>, node: NodeId, job: &DeferredJob) -> Option
     let last = volume_moves::last_move_from(view.cluster, node, name)?;
     // Without a record on a node that is still there, a user has removed the volume.
     let is_wanted = view.cluster.volume(name).is_some() || view.cluster.node(last.to).is_none();
+    if is_wanted
+        && !has_failed_since(view, last)
+        && last.archived.contains(name)
+        && retained_volumes::is_enabled(view.cluster)
+        && !superseded::is_superseded_volume(view.cluster, node, name)
+    {
+        let name = name.clone();
+        return Some(Command::RetainMoveSource { node, name });
+    }
     (is_wanted && has_failed_since(view, last)).then(|| {
         match superseded::is_superseded_volume(view.cluster, node, name) {
             true => Command::JobDone {

@@ -23,4 +23,6 @@ pub struct Settings {
     pub has_ingress: bool,
     /// Whether this manager opens the published ports of containers on any address.
     pub forwards_ports: bool,
+    /// False in the simulation, whose keepers know only one volume. A move then uses them only if it goes to the standby.
+    pub moves_through_keepers: bool,
 }

@@ -137,6 +137,7 @@ impl World {
             prefix_names: false,
             configured_names: BTreeMap::new(),
             has_ingress: false,
+            moves_through_keepers: true,
             forwards_ports: false,
             switch_images: SwitchImage::headers_only(),
         };

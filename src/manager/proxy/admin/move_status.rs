@@ -2,7 +2,9 @@
 
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveState};
 use flotilla_model::{VolumeMove as Known, VolumeMovePhase};
+use flotilla_planner::protection::moves::losses;
 use flotilla_planner::view::{View, moves};
+use flotilla_state::protection::is_installing;
 
 /// Returns the move's status, without byte counts.
 pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
@@ -14,6 +16,9 @@ pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
         })
     };
     let waiting = containers.iter().filter(|name| !runs(name)).cloned();
+    let volumes = known.volumes.iter();
+    let installing = volumes.filter(|name| is_installing(view.cluster, name));
+    let waiting = waiting.chain(installing.map(|name| format!("volume {name}")));
     VolumeMove {
         id: Some(known.id.to_string()),
         volumes: known.volumes.iter().cloned().collect(),
@@ -27,7 +32,10 @@ pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
         },
         copied_bytes: None,
         checked_bytes: None,
-        message: known.failure().unwrap_or_default().to_owned(),
+        message: match known.failure() {
+            Some(why) => why.to_owned(),
+            None => losses(view, known).unwrap_or_default(),
+        },
         waiting: match known.phase {
             VolumeMovePhase::Moved => waiting.collect(),
             _ => Vec::new(),

@@ -139,6 +139,8 @@ fn a_recovered_move_neither_resumes_nor_removes_its_destinations_data() {
         is_drain: false,
         since: second(0),
         phase: flotilla_model::VolumeMovePhase::Copying,
+        former_standbys: [].into(),
+        archived: [].into(),
     }));
     hold_recovered(&mut world.cluster);
     assert!(world.cluster.volume_moves().all(|it| !it.is_open()));

@@ -18,6 +18,8 @@ pub(super) fn begin(number: u8, volume: &str, from: u8, to: u8) -> Command {
         is_drain: false,
         since: second(0),
         phase: VolumeMovePhase::Copying,
+        former_standbys: [].into(),
+        archived: [].into(),
     })
 }
 
@@ -98,4 +100,53 @@ fn aborted_move_keeps_the_source_node() {
     world.ok(Command::EndVolumeMove { id });
     assert!(volume_moves::waits_for_volumes(&world.cluster, request(1)).is_none());
     world.ok(Command::Reserve(mounts(2, "other", 1)));
+}
+
+#[test]
+fn a_move_borrows_its_destination_as_a_standby() {
+    use crate::protection::{ProtectionStep, standby_of};
+
+    let step = |step| Command::ProtectVolume {
+        name: "data".to_owned(),
+        step,
+    };
+    let pairing = |world: &World| standby_of(&world.cluster, "data").map(|it| it.pairing);
+    let id = request(101);
+    for has_keepers in [false, true] {
+        let mut world = moving();
+        world.ok(Command::RaiseFeatureLevel {
+            level: crate::FEATURE_LEVEL,
+        });
+        if has_keepers {
+            world.ok(step(ProtectionStep::SetStandby {
+                previous: None,
+                node: Some(node(2)),
+            }));
+            let pairing = pairing(&world).expect("a standby");
+            world.ok(step(ProtectionStep::Flushed { pairing, id }));
+        }
+        let copy = pairing(&world);
+        world.ok(switch(vec![Move {
+            group: None,
+            replaced: request(1),
+            reservation: Some(mounts(3, "db", 2)),
+        }]));
+        if let Some(copy) = copy {
+            world.ok(step(ProtectionStep::Installed(copy)));
+        }
+        assert!(
+            !world
+                .cluster
+                .volume("data")
+                .expect("a record")
+                .is_protected()
+        );
+        let name = "data".to_owned();
+        world.ok(Command::RetainMoveSource {
+            node: node(1),
+            name,
+        });
+        let is_retained = crate::retained_volumes::is_retained(&world.cluster, node(1), "data");
+        assert_eq!(is_retained, !has_keepers);
+    }
 }

@@ -39,10 +39,10 @@ pub struct VolumeMove {
     /// The bytes verified on the destination so far. Present only while copying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked_bytes: Option<u64>,
-    /// The reason why the move was aborted.
+    /// The reason why the move was aborted, or what a completed one has left out.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// The containers that do not run on their new node yet.
+    /// The containers that do not run on their new node yet, and the volumes that are not in place there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<String>,
     /// The requesting caller.

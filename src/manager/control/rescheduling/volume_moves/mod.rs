@@ -5,8 +5,8 @@
 //! | commit the move: its containers are to stop | the next leader continues with the next step |
 //! | transfer the images to the new node | the same |
 //! | stop the containers | the same |
-//! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy restarts |
-//! | instead, if the new node is a volume's standby: send the last changes, and read the copy back | the same |
+//! | make the new node each volume's standby, have the keepers send it, and read the copy back | the same |
+//! | instead, without keepers: stream an archive, and compare | the same: what has arrived so far is removed, and the copy restarts |
 //! | commit: volumes and containers are on the new node | the containers are recreated from their create specs, and services replace their tasks |
 //! | the former node removes containers and volumes | the same |
 //!
@@ -35,6 +35,7 @@ use flotilla_engine::{Host, ListKind, StartOutcome};
 use flotilla_model::{
     Caller, NodeId, Placement, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec,
 };
+use flotilla_planner::protection::moves;
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_protocol::keeper::Job;
 use flotilla_runtime::clock;
@@ -140,6 +141,8 @@ impl Rescheduler {
                     is_drain,
                     since: clock::now(),
                     phase: VolumeMovePhase::Copying,
+                    former_standbys: BTreeMap::new(),
+                    archived: BTreeSet::new(),
                 };
                 let command = Command::BeginVolumeMove(begin);
                 Ok::<_, Error>((
@@ -342,18 +345,36 @@ impl Rescheduler {
         let to = self.host_of(moving.to)?;
         let bringing = async { Ok(self.transfer_images(moving, &to).await?) };
         self.unless_aborted(moving.id, bringing).await?;
-        // The target's keeper starts while the containers still run, and stays until the move is over.
+        // The keepers start while the containers still run, and stay until the move is over.
+        let unpaired = self.core.view(|view| moves::to_pair(view, moving));
         let is_protected = !protected(&self.core.cluster(), moving.volumes.clone()).is_empty();
-        let no_work = Job::Settle(BTreeSet::new());
-        let keeper = is_protected.then(|| KeeperJob::start(&self.core, term, moving.to, no_work));
-        if let Some(Ok(keeper)) = &keeper {
+        let needed = [
+            (moving.from, !unpaired.is_empty()),
+            (moving.to, !unpaired.is_empty() || is_protected),
+        ];
+        let mut keepers = Vec::new();
+        for (node, is_needed) in needed {
+            if is_needed {
+                let no_work = Job::Settle(BTreeSet::new());
+                keepers.extend(KeeperJob::start(&self.core, term, node, no_work).ok());
+            }
+        }
+        for keeper in &keepers {
             let started = keeper.outcome().map(|_| Ok(()));
             self.unless_aborted(moving.id, started).await?;
+        }
+        if !unpaired.is_empty() {
+            let known = async { Ok(self.until_keys_are_known(term, moving).await?) };
+            self.unless_aborted(moving.id, known).await?;
         }
         // Not cancelled by an abort: the engine would finish the stop anyway, and cannot restart the container before
         // then.
         let users = self.stop_users(moving, from).await?;
-        let copying = self.copy_all(term, moving, [from, &to], &users, progress);
+        let copying = async {
+            self.pair(term, moving, &unpaired).await?;
+            self.copy_all(term, moving, [from, &to], &users, progress)
+                .await
+        };
         self.unless_aborted(moving.id, copying).await
     }
 
@@ -397,13 +418,14 @@ impl Rescheduler {
         Ok(self.switch_over(term, moving, &flushed).await?)
     }
 
-    /// Copies volumes through the manager.
+    /// Copies volumes through the manager. An engine's archives lack ACLs and user attributes.
     async fn copy_archives(
         &self,
         moving: &VolumeMove,
         [from, to]: [&Arc<Host>; 2],
         progress: &Arc<Progress>,
     ) -> Result<(), MoveError> {
+        tracing::warn!(volumes = ?moving.volumes, "no keeper can copy the volumes, so they lose ACLs and user attributes");
         // A former leader may have left helpers behind.
         for host in [from, to] {
             let is_needed = |id| id != moving.id && self.is_copying(id);

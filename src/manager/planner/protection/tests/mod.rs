@@ -717,6 +717,42 @@ fn a_removed_volume_expires_unless_it_is_brought_back() {
 }
 
 #[test]
+fn a_failed_move_gives_the_standby_back() {
+    use flotilla_model::{Realm, RequestId, VolumeMove, VolumeMovePhase};
+
+    let mut world = world("wait");
+    let before = volume(&world).protection.standby.expect("a standby");
+    let id = RequestId::from_bytes([9; 16]);
+    world.apply(Command::BeginVolumeMove(VolumeMove {
+        id,
+        realm: Realm,
+        volumes: ["data".to_owned()].into(),
+        from: node(1),
+        to: node(3),
+        running: BTreeMap::new(),
+        by: String::new(),
+        is_drain: false,
+        since: Timestamp::UNIX_EPOCH,
+        phase: VolumeMovePhase::Copying,
+        former_standbys: BTreeMap::new(),
+        archived: BTreeSet::new(),
+    }));
+    let name = "data".to_owned();
+    let step = ProtectionStep::SetStandby {
+        previous: Some(before.pairing),
+        node: Some(node(3)),
+    };
+    world.apply(Command::ProtectVolume { name, step });
+    let standby = |world: &World| volume(world).protection.standby.map(|it| it.node);
+    assert_eq!(standby(&world), Some(node(3)));
+    let why = String::new();
+    world.apply(Command::AbortVolumeMove { id, why });
+    let after = volume(&world).protection.standby.expect("a standby");
+    assert_eq!((after.node, after.pairing), (before.node, before.pairing));
+    assert!(after.epoch > before.epoch);
+}
+
+#[test]
 fn later_labels_apply_unless_they_are_invalid_or_overridden() {
     let mut world = world("auto");
     let overrides = [("com.flotilla.backup".to_owned(), "1d".to_owned())].into();
