@@ -62,6 +62,11 @@ pub struct Mount {
 }
 
 impl Mount {
+    /// Returns true if the container cannot write to it.
+    pub fn is_read_only(&self) -> bool {
+        self.json.get("ReadOnly") == Some(&Value::Bool(true))
+    }
+
     /// Returns the labels for a new volume. They may contain templates.
     pub const fn labels(&self) -> &BTreeMap<String, String> {
         &self.labels

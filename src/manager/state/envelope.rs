@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Command;
 use crate::protection::RepositoryStep;
+use crate::restarts::RestartStep;
 
 /// The layout of envelopes that this binary writes.
 pub const FORMAT: u32 = 1;
@@ -64,6 +65,8 @@ pub(crate) const FILE_CHECKS: u32 = 14;
 pub(crate) const KEPT_FILES: u32 = 14;
 /// The feature level that pauses services after a restore.
 const PAUSED_SERVICES: u32 = 14;
+/// The feature level at which the only writer of a shared volume becomes exclusive.
+pub const ONLY_WRITERS: u32 = 14;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +143,12 @@ impl Command {
             KEPT_FILES
         } else if matches!(self, Self::StepRecovery { .. }) {
             PAUSED_SERVICES
+        } else if let Self::Restart {
+            step: RestartStep::OnlyWriter { .. },
+            ..
+        } = self
+        {
+            ONLY_WRITERS
         } else {
             1
         }

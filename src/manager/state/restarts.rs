@@ -26,6 +26,14 @@ pub enum RestartStep {
     Policy(RestartPolicy),
     /// The container is about to be restarted because it is unhealthy. It need not be exclusive.
     Unhealthy,
+    /// The container has become the only writer of a shared volume, or has ceased to be.
+    OnlyWriter {
+        /// The policy that the cluster takes over, or `None` if the engine has it again.
+        policy: Option<RestartPolicy>,
+        /// [`Placement::create_spec_outdated`] before the engine was asked. The step is ignored if a client has changed
+        /// the container since.
+        outdated: u64,
+    },
 }
 
 /// Explains why the exclusive container `what` cannot start or be rescheduled yet.
@@ -71,6 +79,14 @@ pub(super) fn restart(
             moves::put_changed(cluster, placement);
             return Ok(Change::Placement(request));
         }
+        RestartStep::OnlyWriter { policy, outdated }
+            if placement.create_spec_outdated == outdated && before.due.is_none() =>
+        {
+            placement.if_lost.exclusive = policy;
+            placement.if_lost.is_exclusive_by_default = true;
+            moves::put_changed(cluster, placement);
+            return Ok(Change::Placement(request));
+        }
         RestartStep::Unhealthy if is_of_this_run => {
             let earlier = placement.health_restarts.as_deref().copied();
             placement.health_restarts = Some(Box::new(HealthRestarts::after(earlier, now)));
@@ -81,7 +97,8 @@ pub(super) fn restart(
         RestartStep::Ended
         | RestartStep::RunsAgain
         | RestartStep::Stopped
-        | RestartStep::Unhealthy => {}
+        | RestartStep::Unhealthy
+        | RestartStep::OnlyWriter { .. } => {}
     }
     if placement.restarts != before {
         cluster.put(placement);

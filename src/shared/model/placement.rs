@@ -145,6 +145,9 @@ pub struct RescheduleInfo {
     /// instead of the engine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclusive: Option<RestartPolicy>,
+    /// The container is exclusive for as long as it is the only writer of a shared volume, or needs one that is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_exclusive_by_default: bool,
 }
 
 fn is_default(value: &RescheduleInfo) -> bool {

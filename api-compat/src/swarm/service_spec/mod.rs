@@ -311,6 +311,11 @@ impl ServiceSpec {
         values.any(|value| values::boolean(value) == Some(true))
     }
 
+    /// Returns true if a label says whether the service is exclusive.
+    pub fn has_exclusive_label(&self) -> bool {
+        self.exclusive_labels().next().is_some()
+    }
+
     fn exclusive_labels(&self) -> impl Iterator<Item = &String> {
         let both = [&self.labels, &self.task.container.labels].into_iter();
         both.filter_map(|labels| labels.get(labels::EXCLUSIVE))

@@ -526,6 +526,27 @@ fn exclusive(lab: &Lab) -> Result<()> {
     ))?;
     cluster.assert_output("inspect -f {{.State.Running}} writer", "false")?;
     cluster.ok("start writer")?;
+    // The only writer of a shared volume needs no label.
+    cluster.ok("volume create --label com.flotilla.volume=shared all")?;
+    let sharing =
+        format!("--restart always --stop-signal KILL {there} -v all:/v busybox sleep 600");
+    let engine_policy_becomes = |expected: &str| {
+        let format = "{{.HostConfig.RestartPolicy.Name}}";
+        wait::until_true("the engine's restart policy", SETTLE_TIMEOUT, || {
+            Ok(host.docker(&["inspect", "-f", format, "only"])? == expected)
+        })
+    };
+    cluster.ok(&format!("run -d --name only {sharing}"))?;
+    engine_policy_becomes("no")?;
+    cluster.ok(&format!("run -d --name second {sharing}"))?;
+    engine_policy_becomes("always")?;
+    cluster.ok("rm -f second")?;
+    engine_policy_becomes("no")?;
+    let plan = cluster
+        .flotilla(&format!("plan --lose {}", host.name()))?
+        .stdout;
+    let waits = |line: &str| line.contains("only") && line.contains("confirm-lost");
+    ensure!(plan.lines().any(waits), "{plan}");
     // The host is partitioned but still running.
     host.cut()?;
     runs_elsewhere(&cluster, "web", host)?;
@@ -536,6 +557,7 @@ fn exclusive(lab: &Lab) -> Result<()> {
     for line in [
         "ps -a --filter name=writer --format {{.Status}}",
         "inspect -f {{.State.Error}} writer",
+        "inspect -f {{.State.Error}} only",
     ] {
         let output = cluster.ok(line)?;
         ensure!(output.contains(&why), "{line}: {output}");
@@ -555,6 +577,8 @@ fn exclusive(lab: &Lab) -> Result<()> {
     let confirm = format!("node confirm-lost {}", host.name());
     cluster.flotilla(&confirm)?.ok()?;
     runs_elsewhere(&cluster, "writer", host)?;
+    runs_elsewhere(&cluster, "only", host)?;
+    cluster.ok("rm -f only")?;
     policies("on-failure:3")?;
     host.power_on()?;
     cluster.wait_until_ready(3)?;

@@ -8,14 +8,22 @@
 //!
 //! **Invariant**: if a client's stop races with a restart, the container ends up stopped.
 
-use api_compat::containers::restart_policy::RestartPolicy;
+use std::time::Duration;
+
+use api_compat::containers::restart_policy::{self, RestartPolicy};
+use flotilla_engine::EngineCall;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement, RequestId};
 use flotilla_planner::view::moves;
+use flotilla_planner::view::only_writers::{self, Exclusivity};
 use flotilla_state::{Command, Refusal, RestartStep};
 
 use super::Containers;
 use crate::Error;
+use crate::leader::term::Term;
+
+/// Timeout for reading or changing a restart policy on an engine.
+const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Containers {
     /// Returns the requested restart policy of an exclusive container, or `None` for any other.
@@ -85,6 +93,61 @@ impl Containers {
         let run = placement.run;
         let command = Command::Restart { request, run, step };
         match self.core.commit_for(request, caller.clone(), command).await {
+            Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes the only writer of a shared volume exclusive, or ends that. The policy is stored before the engine loses it,
+    /// and the engine has it before it is forgotten. The create spec must be refreshed afterwards, which takes the policy of
+    /// an exclusive container from its engine.
+    pub(super) async fn settle_exclusivity(
+        &self,
+        term: &Term,
+        request: RequestId,
+    ) -> Result<(), Error> {
+        let cluster = term.log.expected();
+        let placement = cluster.placement(request);
+        let Some(placement) = placement.filter(|it| it.lacks_create_spec()) else {
+            return Ok(());
+        };
+        let due = self.core.view(|view| only_writers::due(view, placement));
+        let host = self.core.fleet.host(&placement.node);
+        let (Some(due), Some(host), Some(id)) = (due, host, placement.container) else {
+            return Ok(());
+        };
+        if term.containers.busy.contains(&request) {
+            return Ok(());
+        }
+        let policy = match due {
+            Exclusivity::Begins => {
+                let response = host
+                    .within(POLICY_TIMEOUT, host.inspect_container(&id))
+                    .await?;
+                let invalid = || {
+                    host.client
+                        .invalid_response("a container has an invalid restart policy")
+                };
+                Some(restart_policy::of_engine(&response).ok_or_else(invalid)?)
+            }
+            Exclusivity::Ends => {
+                let policy = placement.if_lost.exclusive.unwrap_or_default();
+                let body = format!(r#"{{"RestartPolicy":{}}}"#, policy.to_json());
+                let update =
+                    EngineCall::post(format!("/containers/{id}/update"), Some(body.into()));
+                host.within(POLICY_TIMEOUT, host.call_checked(update))
+                    .await?;
+                None
+            }
+        };
+        let outdated = placement.create_spec_outdated;
+        let step = RestartStep::OnlyWriter { policy, outdated };
+        let run = placement.run;
+        match self
+            .core
+            .commit(Command::Restart { request, run, step })
+            .await
+        {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
             Err(error) => Err(error),
         }

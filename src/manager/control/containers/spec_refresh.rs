@@ -44,7 +44,11 @@ impl Containers {
         let refreshing = async move {
             let _permit = of.containers.spec_refreshes.acquire().await;
             // Boxed, so that a waiting refresh needs little memory.
-            let error = Box::pin(this.refresh_spec(&of, request)).await.err()?;
+            let refreshed = Box::pin(async {
+                this.settle_exclusivity(&of, request).await?;
+                this.refresh_spec(&of, request).await
+            });
+            let error = refreshed.await.err()?;
             tracing::warn!(%request, %error, "failed to refresh a create spec");
             Some(RETRY_DELAY)
         };
@@ -121,7 +125,10 @@ impl Containers {
         let malformed = |error: Malformed| unreadable(error.to_string());
         // The engine's own policy is `no` if the cluster restarts the container.
         let exclusive = placement.if_lost.exclusive;
-        let exclusive = exclusive.or_else(|| restart_policy::from_inspect(&response));
+        // The label outlasts exclusivity that has ended.
+        let labelled = restart_policy::from_inspect(&response);
+        let exclusive =
+            exclusive.or(labelled.filter(|_| !placement.if_lost.is_exclusive_by_default));
         // It has got its policy back if its node was out of the cluster.
         let applied = restart_policy::of_engine(&response);
         if exclusive.is_some() && applied.is_some_and(|it| it != RestartPolicy::No) {

@@ -1,6 +1,7 @@
 //! Reconciles managed containers with their placements.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
@@ -19,7 +20,10 @@ use flotilla_state::{
 use super::{Action, Job, PREDECESSOR_REQUEUE_DELAY, Progress, recovery, restart};
 use crate::access::adoption::{team_of_container, team_of_network};
 use crate::scheduler::{self, exposed_claim};
-use crate::view::{View, is_anonymous, moves, networks};
+use crate::view::{View, is_anonymous, moves, networks, only_writers};
+
+/// How soon a container is reconciled after a shared volume has gained or lost another writer.
+const WRITERS_REQUEUE_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns the actions for all placements on a node.
 pub(super) fn all_on(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -> Vec<Action> {
@@ -272,7 +276,23 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
         .or_else(|| first_start(view, container, placement))
         .or_else(|| changed(view, container, placement).map(Action::Commit))
         .or_else(|| create_spec_id(view, placement))
+        .or_else(|| exclusivity(view, placement))
         .or_else(|| super::unhealthy::action(view, container, placement))
+        .or_else(|| {
+            let may_change = placement.should_be_running()
+                && !placement.belongs_to_task()
+                && only_writers::depends_on_others(view, container);
+            may_change.then_some(Action::Requeue(WRITERS_REQUEUE_DELAY))
+        })
+}
+
+/// Begins a change of whether a container is exclusive. The refresh of its create spec carries it out.
+fn exclusivity(view: &View<'_>, placement: &Placement) -> Option<Action> {
+    only_writers::due(view, placement).filter(|_| view.is_up(placement.node))?;
+    Some(Action::Commit(Command::InvalidateCreateSpec {
+        request: placement.request,
+        leaves: None,
+    }))
 }
 
 /// Starts a container that the cluster created.

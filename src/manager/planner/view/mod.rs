@@ -22,6 +22,7 @@ pub mod moves;
 mod name_resolution;
 mod network_check;
 pub mod networks;
+pub mod only_writers;
 pub mod overlay;
 mod pending_tasks;
 mod projects;

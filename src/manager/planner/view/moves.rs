@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_compat::containers::create::{Create, Dependency, DependencyKind};
+use api_compat::containers::create::{Create, DependencyKind};
 use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::{Container, Found, RunState};
 use flotilla_model::{NodeId, Owner, Placement, PortOrigin};
@@ -96,7 +96,7 @@ pub fn needs_exclusive(view: &View<'_>, wanted: &Create<'_>) -> bool {
     let needs = wanted.needs.iter();
     needs
         .filter(|need| need.kind != DependencyKind::VolumesFrom)
-        .filter_map(|need| placement_of_needed(view, need))
+        .filter_map(|need| placement_of_needed(view, &need.container))
         .any(|placement| placement.if_lost.exclusive.is_some())
 }
 
@@ -113,15 +113,15 @@ pub fn mounts_fenced_volume(view: &View<'_>, wanted: &Create<'_>) -> bool {
 }
 
 /// Returns the placement of a needed container. Its client may know it by the ID that it had before a move.
-fn placement_of_needed<'a>(
+pub(super) fn placement_of_needed<'a>(
     view: &'a View<'a>,
-    need: &Dependency<'_>,
+    reference: &str,
 ) -> Option<&'a Arc<Placement>> {
-    let current = || match view.inventory.find(&need.container) {
+    let current = || match view.inventory.find(reference) {
         Found::One(needed) => view.cluster.placement(needed.request?),
         Found::None | Found::SameName(_) | Found::SamePrefix => None,
     };
-    view.moved(&need.container).or_else(current)
+    view.moved(reference).or_else(current)
 }
 
 /// Returns true if its client chose the container's address in an overlay network.

@@ -18,7 +18,7 @@ use flotilla_state::Cluster;
 use flotilla_state::forwarded_ports;
 use flotilla_state::{Cause, connections};
 
-use super::{Image, View};
+use super::{Image, View, only_writers};
 use crate::access::conflicts::describe;
 use crate::scheduler::{Eligibility, why_reserved};
 
@@ -195,9 +195,10 @@ pub fn node_with_leftover(view: &View<'_>, task: &Task) -> Option<NodeId> {
 }
 
 /// Returns true if the task's service is exclusive by its current spec.
-pub(super) fn is_exclusive_task(view: &View<'_>, task: &Task) -> bool {
+pub(crate) fn is_exclusive_task(view: &View<'_>, task: &Task) -> bool {
     let service = view.cluster.service(task.service);
-    service.is_some_and(|service| service.spec.read().is_ok_and(|spec| spec.is_exclusive()))
+    let spec = service.and_then(|service| service.spec.read().ok());
+    spec.is_some_and(|spec| only_writers::is_exclusive_service(view, task.service, &spec))
 }
 
 /// Returns an error message if a standalone container publishes a port that a service holds on all managers, or

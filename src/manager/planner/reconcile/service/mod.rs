@@ -50,7 +50,7 @@ use jiff::Timestamp;
 use super::{Action, Job, Progress, recovery};
 use crate::scheduler::Eligibility;
 use crate::scheduler::backend_ports;
-use crate::view::{TaskObservation, View, services};
+use crate::view::{TaskObservation, View, only_writers, services};
 
 pub use backlog::Backlogs;
 
@@ -350,9 +350,14 @@ impl<'a> ServiceContext<'a> {
         self.service.is_current(task)
     }
 
+    /// Returns true if a slot must never run two tasks at once.
+    fn is_exclusive(&self) -> bool {
+        only_writers::is_exclusive_service(self.view, self.service.id, &self.spec)
+    }
+
     /// Returns the tasks of an exclusive service that are not known to have stopped permanently.
     fn unconfirmed(&self) -> BTreeSet<TaskId> {
-        if !self.spec.is_exclusive() {
+        if !self.is_exclusive() {
             return BTreeSet::new();
         }
         let slots = self.slots.values();

@@ -94,7 +94,7 @@ fn is_clear(
     tasks: &[ObservedTask<'_>],
     next: &mut NextSteps,
 ) -> bool {
-    if context.spec.is_exclusive() {
+    if context.is_exclusive() {
         return exclusive::unconfirmed(context.view, tasks).next().is_none();
     }
     let grace = context.spec.task.container.stop_grace.unwrap_or_default() + context.spec.drain();

@@ -36,11 +36,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use flotilla_model::admin_api::{Loss, Moved, Stranded};
 use flotilla_model::{NodeId, OnNodeLoss, Owner, Placement, RequestId};
-use flotilla_state::{MoveReason, deferred, exclusive_conflict_message};
+use flotilla_state::{MoveReason, connections, deferred, exclusive_conflict_message};
 
 use super::explain::dry_run::AddedByNode;
 use super::{Scheduler, Unplaceable};
-use crate::view::{View, moves};
+use crate::view::{View, moves, only_writers, services};
 use create_spec::CreateSpec;
 use destinations::{Destinations, Packing};
 use groups::together;
@@ -147,7 +147,17 @@ impl NodeLossPlan {
         let is_covered = self.is_for_standbys()
             && (view.is_up(self.node)
                 || !self.specs.get(&placement.request).is_some_and(is_labelled));
-        let may_run = placement.needs_fencing() && !is_known && !is_covered;
+        // Services replace their tasks themselves, so for a task this is only a forecast.
+        let task_waits = || {
+            let id = placement.container.filter(|_| placement.holds_resources);
+            let task = id.and_then(|id| connections::task_in(view.cluster, id));
+            self.because == MoveReason::Lost
+                && !self.is_for_standbys()
+                && task.is_some_and(|task| services::is_exclusive_task(view, task))
+        };
+        let may_run = !is_known
+            && !is_covered
+            && (only_writers::must_run_once(view, placement) || task_waits());
         may_run.then(|| exclusive_conflict_message("it", node.name.as_str()))
     }
 
