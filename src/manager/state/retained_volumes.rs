@@ -27,7 +27,7 @@ pub fn is_retained(cluster: &Cluster, node: NodeId, name: &str) -> bool {
     on(cluster, node).any(|(it, _)| it == name)
 }
 
-/// Removes a volume's record, and retains its data.
+/// Removes a volume's record, if it has one, and retains its data.
 pub(super) fn remove(cluster: &mut Cluster, node: NodeId, name: String) -> Result<Change, Refusal> {
     nodes::expect_node(cluster, node)?;
     volume_moves::check_not_moving(cluster, &name)?;
@@ -38,13 +38,12 @@ pub(super) fn remove(cluster: &mut Cluster, node: NodeId, name: String) -> Resul
             users,
         });
     }
-    let Some(volume) = cluster.volume(&name) else {
-        return Ok(Change::VolumeRemoved(name));
-    };
-    if volume.primary() != Some(node) {
-        return Err(Refusal::VolumeInstalling { volume: name });
+    if let Some(volume) = cluster.volume(&name) {
+        if volume.primary() != Some(node) {
+            return Err(Refusal::VolumeInstalling { volume: name });
+        }
+        cluster.take_volume(&Name::volume(&name));
     }
-    cluster.take_volume(&Name::volume(&name));
     retain(cluster, node, name.clone());
     Ok(Change::VolumeRemoved(name))
 }

@@ -46,6 +46,29 @@ pub(crate) fn install(context: &Context, installation: &Installation) -> Result<
     }
 }
 
+/// Moves the data of a superseded volume into the volume `to`.
+pub(crate) fn vacate(context: &Context, volume: &str, to: &str) -> Result<()> {
+    let host = &context.host;
+    if let Some(container) = host.engine.any_user(volume)? {
+        let volume = volume.to_owned();
+        return Err(Error::InUse { volume, container });
+    }
+    let directory = files::of_host(host.engine.ensure_volume(volume, &BTreeMap::new())?);
+    // It is empty or missing if an earlier job has moved the data.
+    if !files::names_in(&directory)?.is_empty() {
+        set_aside(host, &directory, to)?;
+    }
+    host.engine.ensure_volume(to, &BTreeMap::new())?;
+    Ok(fs::create_dir_all(&directory)?)
+}
+
+/// Makes a directory the content of a new volume. Fails if a volume of that name has data.
+fn set_aside(host: &Host, directory: &Path, name: &str) -> Result<()> {
+    let aside = files::of_host(host.engine.ensure_volume(name, &BTreeMap::new())?);
+    fs::rename(directory, &aside)?;
+    Ok(files::sync_parent(&aside)?)
+}
+
 /// Returns the pairing of the last copy that was installed for each volume. One whose record is unreadable is left out.
 pub(crate) fn last_installed(volumes: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
     let read = |it: &String| Some((it.clone(), files::load(&own_file(INSTALLED).join(it)).ok()?));
@@ -98,9 +121,7 @@ fn install_from(host: &Host, installation: &Installation, directory: &Path) -> R
             Step::Done => return Ok(files::sync_parent(&target)?),
             Step::SetAside => {
                 let name = format!("{volume}.superseded-{}", clock::wall().as_secs());
-                let aside = files::of_host(host.engine.ensure_volume(&name, &BTreeMap::new())?);
-                fs::rename(&target, &aside)?;
-                files::sync_parent(&aside)?;
+                set_aside(host, &target, &name)?;
             }
             Step::Rename => fs::rename(&tree, &target)?,
             Step::Exchange => {

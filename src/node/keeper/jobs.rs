@@ -69,6 +69,9 @@ fn run(context: &Context, id: &str, job: &Job) -> Result<Outcome> {
         Job::Install(installation) => {
             install::install(context, installation).map(|()| Outcome::Done)
         }
+        Job::SetAside { volume, to } => {
+            install::vacate(context, volume, to).map(|()| Outcome::Done)
+        }
         _ => backup::run(context, id, job),
     }
 }

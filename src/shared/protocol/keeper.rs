@@ -290,6 +290,13 @@ pub enum Job {
     Settle(BTreeSet<String>),
     /// Makes data the content of a volume.
     Install(Installation),
+    /// Moves the data of a superseded volume into a new one, and leaves the volume empty.
+    SetAside {
+        /// The superseded volume.
+        volume: String,
+        /// The name of the new one.
+        to: String,
+    },
 }
 
 impl Job {
@@ -310,7 +317,8 @@ impl Job {
             | Self::Scrub(_)
             | Self::KeepStopped(_)
             | Self::Settle(_)
-            | Self::Install(_) => None,
+            | Self::Install(_)
+            | Self::SetAside { .. } => None,
         }
     }
 }

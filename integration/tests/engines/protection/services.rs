@@ -102,5 +102,20 @@ fn labels_in_compose(cluster: &Cluster) -> Result<()> {
     cluster.ok("volume prune -af")?;
     cluster.ok(&format!("volume create {node}/relabel_data"))?;
     project.ok("up -d --yes")?;
-    project.ok("exec -T db ls /v/row").map(drop)
+    project.ok("exec -T db ls /v/row")?;
+
+    // A fresh start on the same node renames the removed volume.
+    let pinned = format!("environment: ['constraint:node=={node}'], image:");
+    let pinned = file("com.flotilla.replica: 1s").replace("image:", &pinned);
+    project.write("compose.yaml", &pinned)?;
+    project.ok("down -v")?;
+    project.ok("up -d")?;
+    ensure!(project.ok("exec -T db ls /v")?.is_empty());
+    let volumes = cluster.ok("volume ls -q")?;
+    let prefix = format!("{node}/relabel_data.removed-");
+    let Some(old) = volumes.lines().find(|it| it.starts_with(&prefix)) else {
+        anyhow::bail!("the removed volume is gone: {volumes}");
+    };
+    cluster.ok(&format!("run --rm -v {old}:/old busybox ls /old/row"))?;
+    Ok(())
 }

@@ -199,7 +199,16 @@ impl Containers {
                 let image = image.as_deref();
                 Ok(self.reservation(term, cluster, input, image, (request, name), not_on)?)
             });
-            match reserved.await {
+            let reserved = reserved.await;
+            if let Err(Error::Unplaceable(why)) = &reserved
+                && !matches!(why, Unplaceable::NoImage { .. })
+            {
+                let volumes = Vec::from_iter(input.wanted.volumes.iter().map(|it| &*it.name));
+                if self.volumes.free_names(term, &volumes).await {
+                    continue;
+                }
+            }
+            match reserved {
                 Ok((_, reserved)) => return Ok(reserved),
                 Err(Error::Refused(Refusal::NameTaken { .. })) => {
                     self.expect_free_name(name, None).await?;

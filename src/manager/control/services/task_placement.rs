@@ -136,6 +136,11 @@ impl Services {
             }
             Err(NotPlaced::Later(error)) => {
                 tracing::debug!(%task, %error, "a task waits for a node");
+                if matches!(error, Error::Unplaceable(_)) {
+                    let mounts = waiting.spec.task.container.mounts.iter();
+                    let volumes = Vec::from_iter(mounts.map(|it| it.source.as_str()));
+                    self.volumes.free_names(term, &volumes).await;
+                }
                 match error {
                     Error::Unplaceable(Unplaceable::NoNode(why))
                         if why.is_for_other_containers() =>

@@ -5,9 +5,13 @@ pub(crate) mod holders;
 mod missing;
 pub(crate) mod operations;
 mod protected;
+mod retained;
 mod stray;
 
 use std::sync::Arc;
+
+use flotilla_model::NodeId;
+use flotilla_runtime::KeyedLock;
 
 use crate::{Cleanup, Core};
 
@@ -17,6 +21,8 @@ pub struct Volumes {
     core: Arc<Core>,
     cleanup: Arc<Cleanup>,
     locks: operations::Locks,
+    /// Held while a retained volume of the node is renamed.
+    renamings: KeyedLock<NodeId>,
 }
 
 impl Volumes {
@@ -25,6 +31,7 @@ impl Volumes {
             core: Arc::clone(core),
             cleanup: Arc::clone(cleanup),
             locks: operations::Locks::default(),
+            renamings: KeyedLock::default(),
         })
     }
 }

@@ -25,6 +25,37 @@ pub fn node_for(view: &View<'_>, name: &str) -> Option<NodeId> {
     .then_some(node)
 }
 
+/// A retained volume that gives up its name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Renaming {
+    /// Its node.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// Its next name, which is the same in every attempt.
+    pub to: String,
+}
+
+/// Returns what to rename if no node fits a container with these volumes. Only a volume that has no node yet needs that.
+pub fn renamings(view: &View<'_>, names: &[&str]) -> Vec<Renaming> {
+    let is_new = |name: &str| {
+        let record = view.cluster.volume(name);
+        record.is_none_or(|it| it.location.bound().is_none() && it.protection.hold.is_none())
+    };
+    let nodes = view.inventory.nodes().filter(|it| it.is_up());
+    let on_node = |node: NodeId| {
+        let retained = retained_volumes::on(view.cluster, node);
+        retained
+            .filter(|(name, _)| names.contains(name) && is_new(name))
+            .map(move |(name, since)| Renaming {
+                node,
+                name: name.to_owned(),
+                to: format!("{name}.removed-{}", since.as_second()),
+            })
+    };
+    nodes.flat_map(|it| on_node(it.info.id)).collect()
+}
+
 /// Ends the retention of a node's volumes once it is due.
 pub(crate) fn expiry(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut actions = Vec::new();

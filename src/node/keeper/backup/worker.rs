@@ -163,7 +163,8 @@ fn execute<'a>(order: &'a Order) -> Result<Outcome> {
             | Job::Scrub(_)
             | Job::KeepStopped(_)
             | Job::Settle(_)
-            | Job::Install(_),
+            | Job::Install(_)
+            | Job::SetAside { .. },
             _,
         ) => Err(invalid()),
     }

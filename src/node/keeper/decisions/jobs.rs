@@ -33,7 +33,7 @@ impl Jobs {
             .filter(|(_, job)| is_ready(configuration, job))
         {
             // A backup could make superseded data the latest snapshot, a prune could run beside a backup, and a restore
-            // could overwrite what was written since it was refused.
+            // could overwrite what was written since it was refused. The name of a superseded volume may be in use again.
             let is_unsafe = match job {
                 Job::Install(it) => matches!(
                     it.content,
@@ -44,7 +44,11 @@ impl Jobs {
                 ),
                 _ => matches!(
                     job,
-                    Job::Backup(..) | Job::SaveState(..) | Job::Prune(_) | Job::PruneInPlace(_)
+                    Job::Backup(..)
+                        | Job::SaveState(..)
+                        | Job::Prune(_)
+                        | Job::PruneInPlace(_)
+                        | Job::SetAside { .. }
                 ),
             };
             if configuration.is_stored && is_unsafe {

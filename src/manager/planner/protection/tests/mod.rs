@@ -702,6 +702,9 @@ fn a_removed_volume_expires_unless_it_is_brought_back() {
             });
             assert_eq!(world.view(|view| retention::node_for(view, "data")), None);
         }
+        let renamed = |names| world.view(|view| retention::renamings(view, names).len());
+        assert_eq!(renamed(&["data"]), usize::from(!is_brought_back));
+        assert_eq!(renamed(&["other"]), 0);
         let expire = Command::ExpireVolume { node, name: name() };
         for (hours, is_due) in [(23, false), (25, !is_brought_back)] {
             let actions = world.view(|view| {
