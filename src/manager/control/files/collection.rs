@@ -10,7 +10,7 @@ use api_compat::swarm::task_archive::STAT;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::files::{FileMount, Storage};
 use flotilla_model::inventory::RunState;
-use flotilla_model::{NodeId, Placement, RequestId};
+use flotilla_model::{Placement, RequestId};
 use flotilla_planner::files::stored::{self, Item};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
@@ -101,9 +101,6 @@ impl Files {
             if with_data.contains(&host.info.id) || !host.volumes().copies.is_empty() {
                 outcome = log(self.remove_helpers(host, &before, cache).await).and(outcome);
             }
-        }
-        for (volume, node, _) in uploads::written_files(&cluster) {
-            outcome = log(self.forget_if_gone(node, volume).await).and(outcome);
         }
         let unused = self.core.view_of(&cluster, |view| {
             let mut unused = stored::unused(view, used.iter().map(|(node, mount)| (*node, mount)));
@@ -245,23 +242,6 @@ impl Files {
         }
         cache.stats.insert(key, stat);
         Ok(true)
-    }
-
-    /// Forgets a written file whose node has left, or whose volume was removed on the engine.
-    async fn forget_if_gone(&self, node: NodeId, volume: &str) -> Result<(), Error> {
-        let is_gone = match self.core.fleet.host(&node) {
-            Some(host) if host.is_up() && !host.volumes().copies.contains_key(volume) => {
-                host.within(TIMEOUT, host.inspect_volume(&volume))
-                    .await?
-                    .status
-                    == http::StatusCode::NOT_FOUND
-            }
-            _ => self.core.cluster().node(node).is_none(),
-        };
-        match is_gone {
-            true => self.set_written(node, volume, None).await,
-            false => Ok(()),
-        }
     }
 
     async fn remove_helpers(

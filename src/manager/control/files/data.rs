@@ -11,7 +11,8 @@ use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Report, Totals};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Digest, NodeId, TeamName};
 use flotilla_planner::files::edits;
-use flotilla_planner::files::stored::{self, Item};
+use flotilla_planner::files::stored::{self, Data, Item};
+use flotilla_state::uploads;
 use flotilla_transport::Body;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
@@ -125,26 +126,34 @@ impl Files {
     /// Removes a file that containers have written to. Its engine refuses while a container mounts it.
     pub fn remove_written_file<'a>(&'a self, volume: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            for node in self.data_nodes(volume)? {
+            for node in self.data(volume)?.nodes.into_keys() {
                 let _lock = self.lock(Item::Copy(node, volume.to_owned())).await;
                 let host = self.host(node)?;
                 host.within(TIMEOUT, host.remove_volume(&volume)).await?;
                 host.reread(ListKind::Volumes).await;
                 self.set_written(node, volume, None).await?;
             }
+            let cluster = self.core.cluster();
+            let lost = uploads::written_files(&cluster).filter(|(name, ..)| *name == volume);
+            for node in Vec::from_iter(lost.map(|(_, node, _)| node)) {
+                self.set_written(node, volume, None).await?;
+            }
             Ok(())
         })
     }
 
+    /// Returns the data in a volume, even if it is lost.
+    pub fn data(&self, volume: &str) -> Result<Data, Error> {
+        let mut all = self.core.view(stored::all_data).into_iter();
+        let missing = || Error::Rejected(ApiError::not_found(format!("No such data: {volume}")));
+        all.find(|it| it.volume == volume).ok_or_else(missing)
+    }
+
     /// Returns the nodes that have the data in a volume: at least one.
     pub fn data_nodes(&self, volume: &str) -> Result<Vec<NodeId>, Error> {
-        let data = self
-            .core
-            .view(stored::all_data)
-            .into_iter()
-            .find(|it| it.volume == volume);
-        let missing = || Error::Rejected(ApiError::not_found(format!("No such data: {volume}")));
-        Ok(data.ok_or_else(missing)?.nodes.into_keys().collect())
+        let data = self.data(volume)?;
+        data.check_present().map_err(Error::Rejected)?;
+        Ok(data.nodes.into_keys().collect())
     }
 
     /// Returns true if stored data lacks the part that a container binds.

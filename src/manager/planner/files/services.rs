@@ -143,6 +143,7 @@ pub fn mounts(cluster: &Cluster, team: Option<&TeamName>, spec: &str) -> Vec<Fil
             volume: storage.volume(upload.id),
             origin,
             nodes: BTreeMap::new(),
+            loss: None,
         };
         Some(FileMount {
             version: Some(Version {

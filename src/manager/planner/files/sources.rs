@@ -128,6 +128,7 @@ impl Facts<'_> {
         let mut plan = BindPlan::default();
         for bind in self.binds {
             if let Some(data) = self.stored(bind) {
+                data.check_present()?;
                 plan.mounts.push(data.mount(bind));
                 plan.pins.extend(data.pin());
             } else if let Some(pin) = survey.pin(&bind.source) {
@@ -326,6 +327,7 @@ impl Facts<'_> {
             volume,
             origin,
             nodes: BTreeMap::new(),
+            loss: None,
         }
         .mount(bind)
     }
@@ -370,6 +372,7 @@ impl Facts<'_> {
                     continue;
                 }
                 let data = self.stored(&bind);
+                data.map(Data::check_present).transpose()?;
                 let mount =
                     data.map_or_else(|| self.new_mount(&bind, survey), |it| it.mount(&bind));
                 // A part of other data comes with that.

@@ -10,7 +10,7 @@ use flotilla_model::files::{
     Bind, DATA_PREFIX, FileMount, Origin, Project, Storage, Upload, paths,
 };
 use flotilla_model::{Availability, Caller, Digest, NodeId, Placement, TeamName};
-use flotilla_state::uploads;
+use flotilla_state::{Refusal, uploads, volume_holds};
 
 use super::copies::project_of;
 use crate::access::dedication::Dedication;
@@ -29,11 +29,19 @@ pub struct Data {
     pub volume: String,
     /// The client's path.
     pub origin: Origin,
-    /// The IDs and names of its nodes. Only a file that replicas have written to has several.
+    /// The IDs and names of its nodes. Only a file that replicas have written to has several, and lost data has none.
     pub nodes: BTreeMap<NodeId, String>,
+    /// What happened to it, if it is lost.
+    pub loss: Option<String>,
 }
 
 impl Data {
+    /// Fails if it is lost. The client's files must not stand in for it.
+    pub fn check_present(&self) -> Result<(), ApiError> {
+        let error = self.loss.clone().map(ApiError::conflict);
+        error.map_or(Ok(()), Err)
+    }
+
     /// Returns the pin to its node.
     pub fn pin(&self) -> Option<Pin> {
         let name = self.nodes.values().next()?;
@@ -92,31 +100,50 @@ fn visible_data<'a>(view: &View<'a>, team: Option<&'a TeamName>) -> Vec<Data> {
             uploads::written_files(cluster).collect(),
         ),
     };
-    let directories = volumes.into_iter().filter_map(|volume| {
-        let origin = serde_json::from_str(volume.spec.labels.as_ref()?.get(labels::FILES)?).ok()?;
-        Some((
-            Storage::Data,
-            volume.spec.name.as_str(),
-            volume.location.bound()?,
-            origin,
-        ))
-    });
-    let files = written
-        .into_iter()
-        .filter(|(_, node, _)| view.cluster.node(*node).is_some())
-        .map(|(volume, node, origin)| (Storage::File, volume, node, origin.clone()));
     let mut all = BTreeMap::new();
-    for (storage, volume, node, origin) in directories.chain(files) {
-        let new = || Data {
-            storage,
+    for volume in volumes {
+        let name = volume.spec.name.as_str();
+        let origin = volume
+            .spec
+            .labels
+            .as_ref()
+            .and_then(|it| it.get(labels::FILES));
+        let origin = origin.and_then(|it| serde_json::from_str(it).ok());
+        let loss = volume_holds::check(cluster, name).err();
+        let loss = loss.filter(|it| matches!(it, Refusal::VolumeLost { .. }));
+        let node = volume.location.bound().filter(|_| loss.is_none());
+        if let Some(origin) = origin.filter(|_| node.is_some() || loss.is_some()) {
+            let data = Data {
+                storage: Storage::Data,
+                volume: name.to_owned(),
+                origin,
+                nodes: node
+                    .map(|it| (it, view.node_name(it)))
+                    .into_iter()
+                    .collect(),
+                loss: loss.map(|it| it.to_string()),
+            };
+            all.insert(name, data);
+        }
+    }
+    for (volume, node, origin) in written {
+        let data = all.entry(volume).or_insert_with(|| Data {
+            storage: Storage::File,
             volume: volume.to_owned(),
-            origin,
+            origin: origin.clone(),
             nodes: BTreeMap::new(),
-        };
-        all.entry(volume)
-            .or_insert_with(new)
-            .nodes
-            .insert(node, view.node_name(node));
+            loss: Some(format!(
+                "a container has written to {}, and that file is lost with its node or its volume: add the node again, or run \
+                 `flotilla files rm {volume}` to give it up and start from the client's copy",
+                origin.path
+            )),
+        });
+        if cluster.node(node).is_some()
+            && (!view.is_observable(node) || has_copy(view, node, volume))
+        {
+            data.nodes.insert(node, view.node_name(node));
+            data.loss = None;
+        }
     }
     all.into_values().collect()
 }

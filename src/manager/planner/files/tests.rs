@@ -71,6 +71,7 @@ impl Case {
     fn stored(mut self, path: &str) -> Self {
         let origin = Origin::new(path, Some(&project()));
         self.data.push(Data {
+            loss: None,
             storage: Storage::Data,
             volume: origin.data_volume(),
             origin,
