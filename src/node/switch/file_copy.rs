@@ -54,7 +54,7 @@ fn copy<'a>(wanted: &'a [Entry], base: &Path, volume: &Path) -> io::Result<Vec<&
     Ok(missing)
 }
 
-fn path_in(volume: &Path, entry: &Entry) -> PathBuf {
+pub(crate) fn path_in(volume: &Path, entry: &Entry) -> PathBuf {
     let mut path = volume.join("content");
     path.extend(entry.path.split('/').filter(|name| !name.is_empty()));
     path

@@ -30,7 +30,7 @@
 //! | [`prober`] | Probes the peers |
 //! | [`port_probe`] | Tests paths for `flotilla doctor` and `flotilla network check` |
 //! | [`disk_probe`] | Measures the host's disks |
-//! | [`file_listing`], [`file_copy`] | Hash the uploaded files in a volume, and copy them to another |
+//! | [`file_listing`], [`file_copy`], [`file_removal`] | Hash the uploaded files in a volume, copy them to another, and remove them |
 //! | [`agent`] | Runs all of this as a node agent |
 //!
 //! The kernel forwards all frames; none passes through this process. A switch therefore needs little memory, and
@@ -46,6 +46,7 @@ pub mod dns;
 pub mod encrypted;
 pub mod file_copy;
 pub mod file_listing;
+pub mod file_removal;
 pub mod forwarder;
 pub mod modules;
 pub mod names;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use flotilla_protocol::{disk_check, volume_files};
 use flotilla_switch::{
-    agent, disk_probe, file_copy, file_listing, port_check, port_probe, resolv_conf,
+    agent, disk_probe, file_copy, file_listing, file_removal, port_check, port_probe, resolv_conf,
 };
 
 fn main() -> ExitCode {
@@ -15,6 +15,10 @@ fn main() -> ExitCode {
         Some(disk_check::COMMAND) => disk_probe::run(),
         Some(volume_files::COPY) => file_copy::run(),
         Some(volume_files::LIST) => file_listing::run(arguments),
+        Some(volume_files::REMOVE) => file_removal::run(),
+        Some(volume_files::HOLD) => loop {
+            std::thread::park();
+        },
         _ => agent::run(),
     };
     match outcome {

@@ -1,5 +1,5 @@
-//! The switch's subcommands for uploaded files, which spare a manager the transfer of a whole directory. Both work on the entry
-//! `content` of a volume, and write JSON to [`OUTPUT`].
+//! The switch's subcommands for uploaded files, for what an engine's archives do slowly or not at all. All but [`HOLD`] work on the
+//! entry `content` of a volume, and write JSON to [`OUTPUT`].
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +9,13 @@ pub const LIST: &str = "list-files";
 /// Creates the entries in [`INPUT`] in [`VOLUME`], if they are directories, or files that have the same content in [`BASE`]. The result
 /// is the list of the other paths.
 pub const COPY: &str = "copy-files";
+/// Moves the entries in [`INPUT`] to [`REMOVED`], unless they differ. Of the directories, it removes those that are then empty. The
+/// result is the list of the files that differ.
+pub const REMOVE: &str = "remove-files";
+/// Does nothing until it is killed, which keeps its container's volumes in use.
+pub const HOLD: &str = "hold";
+/// The entry of a volume that has the last version of each removed file.
+pub const REMOVED: &str = "removed";
 /// Where a volume's directory is mounted.
 pub const VOLUME: &str = "/volume";
 /// Where the directory of the volume to copy from is mounted.

@@ -92,6 +92,14 @@ fn on_request(lab: &Lab) -> Result<()> {
     )?;
     up(&project)?;
     cluster.assert_output("exec shop-worker-1 stat -c %a /jobs/task", "755")?;
+
+    std::fs::remove_dir_all(project.dir().join("jobs/new"))?;
+    up(&project)?;
+    cluster.assert_output(
+        "exec shop-worker-1 sh -c 'echo /jobs/*'",
+        "/jobs/state /jobs/task",
+    )?;
+    project.is_up_to_date()?;
     project.flotilla("rollback shop 1")?.ok()?;
     cluster.assert_output("exec shop-worker-1 cat /jobs/task", "one-")
 }

@@ -62,10 +62,10 @@ pub(super) async fn push(
     let binds =
         json!({"HostConfig": {"Mounts": [{"Type": "bind", "Source": absolute, "Target": "/"}]}})
             .to_string();
-    let (verb, outcome) = if is_dry_run {
-        ("compare", "Would update")
+    let (verb, updated, removed) = if is_dry_run {
+        ("compare", "Would update", "Would remove")
     } else {
-        ("push", "Updated")
+        ("push", "Updated", "Removed")
     };
     let request = Request::post(format!("{FILES}/{volume}/{verb}")).body(Bytes::new())?;
     let response = send_with_files(request, binds.as_bytes(), &client.managers().await?).await;
@@ -76,7 +76,10 @@ pub(super) async fn push(
             .replace(char::is_control, "?")
     };
     for path in &result.updated {
-        writeln!(out, "{outcome} {}", shown(path))?;
+        writeln!(out, "{updated} {}", shown(path))?;
+    }
+    for path in &result.removed {
+        writeln!(out, "{removed} {}", shown(path))?;
     }
     for conflict in &result.conflicts {
         writeln!(
@@ -90,7 +93,7 @@ pub(super) async fn push(
         result.conflicts.is_empty(),
         "some edits have conflicts: apply them with `docker compose cp` or `docker compose exec`"
     );
-    if result.updated.is_empty() {
+    if result.updated.is_empty() && result.removed.is_empty() {
         writeln!(out, "{} has no edits to apply", source.display())?;
     }
     Ok(())

@@ -138,7 +138,7 @@ impl Files {
             }
             if !mode.writes(&result) {
                 tracing::warn!(volume = %mount.volume, "files were not restored, because a container has changed them");
-            } else if !result.updated.is_empty() {
+            } else if !result.updated.is_empty() || !result.removed.is_empty() {
                 self.note_push(&mount.volume, *version).await?;
             }
         }

@@ -49,6 +49,7 @@ impl Files {
                 // Data that no container has written to must keep following later edits.
                 let seed = helper.seed().await?;
                 if !self.update(&helper, seed, upload, true).await? {
+                    self.remove_files(&helper, &merge.removals).await?;
                     helper
                         .write_merge(&merge, &mut self.read(upload).await?)
                         .await?;

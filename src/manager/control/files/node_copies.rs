@@ -357,9 +357,8 @@ impl Files {
         let Some(present) = self.unwritten(helper, seed).await? else {
             return Ok(false);
         };
-        let in_use = "a file has replaced a directory that running containers use: stop them first";
         let update = Update::of_unwritten(present, &wanted, id, is_running);
-        let update = update.ok_or_else(|| Error::Conflict(in_use.to_owned()))?;
+        self.remove_files(helper, &update.removals).await?;
         helper.write(&wanted, &mut source, &update).await?;
         Ok(true)
     }

@@ -1,14 +1,16 @@
-//! Lets a node hash or copy a large tree by itself, so that the files do not pass through the manager.
+//! Lets a node hash or copy a large tree by itself, so that the files do not pass through the manager. It also removes
+//! files, which an engine cannot do.
 //!
-//! **Invariant**: if the node cannot do that, the files are transferred, so a failure never counts as a result.
+//! **Invariant**: if the node cannot hash or copy, the files are transferred, so a failure never counts as a result.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_engine::{Host, Removal, StartOutcome};
 use flotilla_model::Digest;
-use flotilla_model::files::{Manifest, Storage, Totals};
+use flotilla_model::files::{Entry, Manifest, Storage, Totals};
 use flotilla_planner::files::on_node::{self, Run};
+use flotilla_planner::overlay::{Program, SwitchImage};
 use flotilla_protocol::volume_files::{INPUT, OUTPUT};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
@@ -21,6 +23,7 @@ use super::stream::{Reader, failed};
 use crate::Error;
 use crate::containers::engine_create::created;
 use crate::helper_container::HelperContainer;
+use crate::networks::overlay::import_image;
 
 /// Enough to copy the largest upload on a slow disk.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -70,7 +73,7 @@ impl Files {
         let copying = async {
             let base = directory_of(host, &base).await?;
             let directory = directory_of(host, volume).await?;
-            let input = on_node::copy_input(&copyable).map_err(failed)?;
+            let input = on_node::input(copyable.entries()).map_err(failed)?;
             helper.mark_incomplete().await?;
             let output = self
                 .run(host, &image, Run::Copy(&base, &directory), Some(input))
@@ -81,6 +84,39 @@ impl Files {
             tracing::info!(volume, %error, "a node failed to copy its files; sending them");
             None
         })
+    }
+
+    /// Takes entries out of the content. Fails if a container has just changed one of them.
+    pub(super) async fn remove_files(
+        &self,
+        helper: &Helper,
+        entries: &[Entry],
+    ) -> Result<(), Error> {
+        let Some((host, volume)) = helper.volume_on_disk().filter(|_| !entries.is_empty()) else {
+            return Ok(());
+        };
+        let all = &self.core.settings.switch_images;
+        let image = SwitchImage::for_node(all, Program::Switch, &host.facts().arch);
+        let image = image.ok_or_else(|| {
+            failed(format!(
+                "this manager has no program that removes files on node {}: see --switch-image",
+                host.info.name
+            ))
+        })?;
+        if self.switch_image_on(host).is_none() {
+            host.within(TIMEOUT, import_image(host, image)).await?;
+        }
+        let directory = directory_of(host, volume).await?;
+        let input = on_node::input(entries).map_err(failed)?;
+        let image = image.name();
+        let output = Box::pin(self.run(host, &image, Run::Remove(&directory), Some(input))).await?;
+        let differing: Vec<String> = serde_json::from_slice(&output).map_err(failed)?;
+        match differing.first() {
+            Some(path) => Err(Error::Conflict(format!(
+                "a container has just changed {path}, which you have removed: try again"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the helper's node and volume, and the image with the program, if the node has that.

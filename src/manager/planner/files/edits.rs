@@ -14,8 +14,8 @@ use flotilla_model::files::{Check, Content, Edits, Entry, FileMount, Manifest, l
 use flotilla_model::inventory::Container;
 use flotilla_state::Cluster;
 
-/// The reason for the only conflict that is not a container's change.
-const REMOVAL: &str = "a push removes no files";
+/// The reason for the conflict of a file that the client has removed.
+const CHANGED_AND_REMOVED: &str = "you have removed it, and a container has changed it";
 
 /// What a push does if there are conflicts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum PushMode {
     Partial,
     /// It writes nothing.
     Whole,
-    /// Like [`Self::Whole`], but the files that a later release has added are no conflict.
+    /// Like [`Self::Whole`], but a file that a later release has added is no conflict if a container has changed it.
     Restore,
 }
 
@@ -46,6 +46,8 @@ pub enum Found {
 pub struct Merge {
     /// The entries to write, in the order of the client's manifest.
     pub writes: Vec<Entry>,
+    /// The entries to take out first, in the order of the base.
+    pub removals: Vec<Entry>,
     /// The base for the next merge. `None` if it stays as it is.
     pub base: Option<Manifest>,
     /// What the client is told.
@@ -101,12 +103,8 @@ pub fn check_conflicts(mount: &FileMount, result: &PushResult) -> Result<(), Api
     // Only the name of the volume finds the data from any directory.
     let path = &mount.origin.path;
     let paths = Vec::from_iter(result.conflicts.iter().map(|it| it.path.clone()));
-    let removals = match result.conflicts.iter().any(|it| it.reason == REMOVAL) {
-        true => " A file that you have removed must be removed in the container too.",
-        false => "",
-    };
     Err(ApiError::conflict(format!(
-        "no local edit was applied, because these conflict with the node's files: {}.{removals} Set the label {} to `ignore` \
+        "no local edit was applied, because these conflict with the node's files: {}. Set the label {} to `ignore` \
          to keep the node's files, or to `push` to apply only the other edits. `flotilla files push --dry-run {} {path}` shows \
          each conflict",
         list_paths(path, &paths, paths.len()),
@@ -190,10 +188,15 @@ pub fn merge(base: &Manifest, wanted: &Manifest, mut found: BTreeMap<String, Fou
         match found.get(&entry.path) {
             None | Some(Found::Missing) => drop(removed.insert(entry.path.clone())),
             Some(_) if entry.content == Content::Directory => {}
-            // The archive API of engines cannot remove a file.
-            Some(_) => merge.add_conflict(entry, REMOVAL),
+            Some(present) if present.has(&entry.content) => {
+                removed.insert(entry.path.clone());
+                merge.result.removed.push(entry.path.clone());
+            }
+            Some(_) => merge.add_conflict(entry, CHANGED_AND_REMOVED),
         }
     }
+    let files = merge.result.removed.iter().map(String::as_str);
+    merge.removals = with_directories(base, wanted, files);
     let files = merge
         .writes
         .iter()
@@ -206,6 +209,20 @@ pub fn merge(base: &Manifest, wanted: &Manifest, mut found: BTreeMap<String, Fou
     merge
 }
 
+/// Returns the entries of these files in `present`, and of their directories that `wanted` lacks. Any other directory that it lacks
+/// may be a mount point.
+pub(super) fn with_directories<'a>(
+    present: &Manifest,
+    wanted: &Manifest,
+    files: impl Iterator<Item = &'a str>,
+) -> Vec<Entry> {
+    let paths = BTreeSet::from_iter(files.flat_map(|it| ancestors(it).chain([it])));
+    let gone = present.missing_in(wanted);
+    gone.filter(|it| paths.contains(&*it.path))
+        .cloned()
+        .collect()
+}
+
 impl PushMode {
     /// Returns true if a merge with this result is written.
     pub fn writes(self, result: &PushResult) -> bool {
@@ -213,7 +230,10 @@ impl PushMode {
             Self::DryRun => false,
             Self::Partial => true,
             Self::Whole => result.conflicts.is_empty(),
-            Self::Restore => result.conflicts.iter().all(|it| it.reason == REMOVAL),
+            Self::Restore => result
+                .conflicts
+                .iter()
+                .all(|it| it.reason == CHANGED_AND_REMOVED),
         }
     }
 }
@@ -324,7 +344,7 @@ mod tests {
             ("d", "d d/a=1", "", "", "d/a", "d"),
             ("d", "d=1", "d d/data=1", "", "d", "d"),
             ("a=1", "a a/b=1", "a=1", "a/b", "", "a a/b=1"),
-            ("a=1 b=1", "", "a=1", "", "a", "a=1"),
+            ("a=1 b=1", "", "a=2", "", "a", "a=1"),
         ] {
             let case = format!("{base} | {client} | {node}");
             let [base, client, node, next] = [base, client, node, next].map(tree);
@@ -356,13 +376,26 @@ mod tests {
     }
 
     #[test]
+    fn an_unchanged_file_is_removed_with_its_directory() {
+        let base = tree("d d/a=1 empty kept kept/b=1");
+        let found = base.entries().iter();
+        let found = found.map(|it| (it.path.clone(), Found::Entry(it.clone())));
+        let merged = merge(&base, &tree("kept"), found.collect());
+        let removals = Vec::from_iter(merged.removals.iter().map(|it| &*it.path));
+        assert_eq!(removals, ["d", "d/a", "kept/b"]);
+        assert_eq!(merged.result.removed, ["d/a", "kept/b"]);
+        assert_eq!(merged.base, Some(tree("d empty kept")));
+    }
+
+    #[test]
     fn one_conflict_keeps_all_edits_out() {
         use PushMode::{DryRun, Partial, Restore, Whole};
         let base = tree("a=1 b=1");
         for (client, node, expected) in [
             ("a=2 b=1", "a=1 b=3 cache=1", &[Partial, Whole, Restore][..]),
             ("a=2 b=2", "a=1 b=3", &[Partial][..]),
-            ("a=2", "a=1 b=1", &[Partial, Restore][..]),
+            ("a=2", "a=1 b=1", &[Partial, Whole, Restore][..]),
+            ("a=2", "a=1 b=3", &[Partial, Restore][..]),
         ] {
             let on_node = tree(node);
             let found = on_node

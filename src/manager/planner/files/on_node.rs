@@ -1,4 +1,4 @@
-//! The containers in which a node lists or copies a volume's files with the switch's program.
+//! The containers in which a node lists, copies or removes a volume's files with the switch's program.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use api_compat::extensions::internal_objects::{DISK_CHECK, SWITCH_NAME_PREFIX};
 use api_compat::extensions::labels;
 use flotilla_model::files::{Content, Entry, Manifest, Totals};
 use flotilla_model::{ClusterId, Digest, ManagerId};
-use flotilla_protocol::volume_files::{self as wire, BASE, COPY, LIST, VOLUME};
+use flotilla_protocol::volume_files::{self as wire, BASE, COPY, LIST, REMOVE, VOLUME};
 use serde_json::{Value, json};
 
 /// Transferring a smaller tree is faster than starting a container.
@@ -35,6 +35,8 @@ pub enum Run<'a> {
     List(&'a str, Totals),
     /// Copies files from the first volume to the second.
     Copy(&'a str, &'a str),
+    /// Takes files out of a volume's content.
+    Remove(&'a str),
 }
 
 /// Returns the body for `POST /containers/create`. With a helper's `label`, the container is removed if it is left behind.
@@ -51,6 +53,11 @@ pub fn create_body(cluster: ClusterId, image: &str, label: &str, run: Run<'_>) -
             json!([COPY]),
             json!([bind(base, BASE, true), bind(volume, VOLUME, false)]),
             json!(["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID"]),
+        ),
+        Run::Remove(volume) => (
+            json!([REMOVE]),
+            json!([bind(volume, VOLUME, false)]),
+            json!(["DAC_OVERRIDE", "FOWNER"]),
         ),
     };
     json!({
@@ -96,8 +103,8 @@ pub fn copyable(wanted: &Manifest, stored: &Manifest) -> Option<Manifest> {
     copyable.filter(|it| is_worth_a_container(it.totals()))
 }
 
-/// Returns the input of a copy.
-pub fn copy_input(copyable: &Manifest) -> serde_json::Result<Vec<u8>> {
+/// Returns the input of a copy or a removal.
+pub fn input(entries: &[Entry]) -> serde_json::Result<Vec<u8>> {
     let convert = |entry: &Entry| wire::Entry {
         path: entry.path.clone(),
         mode: entry.mode,
@@ -109,7 +116,7 @@ pub fn copy_input(copyable: &Manifest) -> serde_json::Result<Vec<u8>> {
             Content::Symlink(target) => wire::Content::Symlink(target.clone()),
         },
     };
-    serde_json::to_vec(&Vec::from_iter(copyable.entries().iter().map(convert)))
+    serde_json::to_vec(&Vec::from_iter(entries.iter().map(convert)))
 }
 
 /// Reads the output of a copy, and returns the entries that are in place, if any.

@@ -9,6 +9,8 @@ use flotilla_model::Digest;
 use flotilla_model::files::{Content, Entry, Manifest, Totals};
 use serde::{Deserialize, Serialize};
 
+use super::edits::with_directories;
+
 /// What the cluster last wrote into a volume. It is stored beside the content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -31,6 +33,8 @@ pub enum Seed {
 pub struct Update {
     /// The entries that are in place. If `None`, all content is removed first.
     pub kept: Option<Manifest>,
+    /// The entries to take out first.
+    pub removals: Vec<Entry>,
     /// An interrupted write may be repeated, because no container can write meanwhile. Otherwise the files are staged.
     pub is_repeatable: bool,
     /// The result.
@@ -71,6 +75,7 @@ impl Update {
     pub fn initial(wanted: &Manifest, upload: Option<Digest>) -> Self {
         Self {
             kept: None,
+            removals: Vec::new(),
             is_repeatable: true,
             seed: Seed::of(wanted, upload),
         }
@@ -91,29 +96,24 @@ impl Update {
         wanted.entries().iter().filter(is_written).collect()
     }
 
-    /// Changes content that no container has written to. Engines can remove files only with their whole directory, so
-    /// removed files stay while `is_running`. Returns `None` if they are in the way.
+    /// Changes content that no container has written to. Unless `is_running`, removing a file is fastest by writing all anew.
     pub fn of_unwritten(
         present: Manifest,
         wanted: &Manifest,
         upload: Digest,
         is_running: bool,
-    ) -> Option<Self> {
-        let has_removals = present
-            .missing_in(wanted)
-            .any(|it| it.content != Content::Directory);
-        let seed = match (has_removals, is_running) {
-            (false, _) => Seed::of(wanted, Some(upload)),
-            (true, false) => return Some(Self::initial(wanted, Some(upload))),
-            (true, true) => Seed::of(
-                &present.with(&BTreeSet::new(), wanted.entries()).ok()?,
-                None,
-            ),
-        };
-        Some(Self {
+    ) -> Self {
+        let gone = present.missing_in(wanted);
+        let files = gone.filter(|it| it.content != Content::Directory);
+        let removals = with_directories(&present, wanted, files.map(|it| &*it.path));
+        if !removals.is_empty() && !is_running {
+            return Self::initial(wanted, Some(upload));
+        }
+        Self {
             kept: Some(present),
+            removals,
             is_repeatable: !is_running,
-            seed,
-        })
+            seed: Seed::of(wanted, Some(upload)),
+        }
     }
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::copies::{check_current, check_service_bind};
 use super::placement::{data_pin, is_unrelated, project_paths};
-use super::seeding::{Seed, Update};
+use super::seeding::Update;
 use super::sources::{Facts, Survey};
 use super::stored::{Data, Item, check_volume_removal, data_in_checkouts, may_need};
 use super::writes::may_be_written;
@@ -437,19 +437,14 @@ fn a_directory_is_not_cleared_under_a_running_container() {
         .unwrap()
     };
     let id = Hasher::of("new");
-    let update =
-        |is_running| Update::of_unwritten(tree(&["a"]), &tree(&["b"]), id, is_running).unwrap();
+    let update = |is_running| Update::of_unwritten(tree(&["a"]), &tree(&["b"]), id, is_running);
     assert_eq!(update(false), Update::initial(&tree(&["b"]), Some(id)));
-    let both = tree(&["a", "b"]);
-    let seed = Seed::Complete {
-        upload: None,
-        contents: both.contents(),
-        totals: both.totals(),
-    };
+    let seed = update(false).seed;
     assert_eq!(
         update(true),
         Update {
             kept: Some(tree(&["a"])),
+            removals: Vec::from_iter(tree(&["a"]).get("a").cloned()),
             is_repeatable: false,
             seed
         }

@@ -50,6 +50,9 @@ pub enum StoredKind {
 pub struct PushResult {
     /// The files that were added or replaced.
     pub updated: Vec<String>,
+    /// The files that were removed.
+    #[serde(default)]
+    pub removed: Vec<String>,
     /// The edits that were not applied.
     pub conflicts: Vec<PushConflict>,
 }
