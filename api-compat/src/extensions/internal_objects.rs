@@ -57,6 +57,11 @@ pub fn is_helper(container: View<'_>) -> bool {
         && matches!(&*item.state, "created" | "removing" | "dead")
 }
 
+/// Returns true for any container through which a manager reaches a node's files. Those that run have the labels of a disk check.
+pub fn is_for_files(container: View<'_>) -> bool {
+    is_helper(container) || is_disk_check(&ItemFields::of(container))
+}
+
 /// Returns true if the event may be a helper's. Events lack most of what [`is_helper`] checks, so the caller must also
 /// rule out the containers that it knows.
 pub fn may_be_helper_event(event: &Event<'_>) -> bool {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::extensions::internal_objects::SWITCH_NAME_PREFIX;
 use flotilla_model::files::Origin;
 use flotilla_runtime::clock;
 use futures_util::future::LocalBoxFuture;
@@ -88,14 +89,14 @@ async fn check_written_data_outlives_uploads(client: &Client) {
     }
 }
 
-/// Checks the files in the volumes of all running containers.
+/// Checks the files in the volumes of all running containers other than holders.
 fn expect_mounted(world: &World, expected: &str) {
     let mut files = Vec::new();
     for engine in world.hosts.iter().map(|host| &host.engine) {
         let running = engine
             .containers()
             .into_iter()
-            .filter(|it| it.phase.is_up());
+            .filter(|it| it.phase.is_up() && !it.name.contains(SWITCH_NAME_PREFIX));
         files.extend(
             running
                 .flat_map(|it| it.mounts)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use api_compat::ApiVersion;
 use api_compat::containers::list_item::ItemFields;
-use api_compat::extensions::internal_objects::{is_disk_check, is_helper};
+use api_compat::extensions::internal_objects::is_for_files;
 use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::protocol::query::Query;
@@ -72,16 +72,14 @@ impl HelperContainer {
         })
     }
 
-    /// Lists the helpers on a node, or only those with this label. That includes the containers that list or copy uploads.
+    /// Lists the helpers on a node, or only those with this label. That includes the containers that run a program on files.
     pub(crate) async fn list(host: &Host, label: Option<&str>) -> Result<Vec<ListedHelper>, Error> {
         let filter = label.map(|label| format!("{}={label}", labels::HELPER));
         let body = host
             .list_containers(Some(filter.as_deref().unwrap_or(labels::HELPER)))
             .await?;
         let items = View::parse(&body).map_err(|why| host.client.invalid_response(why))?;
-        let helpers = items
-            .elements()
-            .filter(|item| is_helper(*item) || is_disk_check(&ItemFields::of(*item)));
+        let helpers = items.elements().filter(|item| is_for_files(*item));
         let helpers = helpers.map(ItemFields::of).map(|fields| ListedHelper {
             id: fields.id.to_string(),
             image: fields.image_id.to_string(),

@@ -222,10 +222,15 @@ fn data(lab: &Lab) -> Result<()> {
         cluster.assert_error(&format!("volume rm -f {volume}"), "flotilla files rm")?;
         let filter = format!("volume={volume}");
         wait::until_true("a container that holds the data", FAILOVER_TIMEOUT, || {
-            Ok(!host.ps(&["-aq", "--filter", &filter])?.is_empty())
+            Ok(!host.docker(&["ps", "-q", "--filter", &filter])?.is_empty())
         })?;
+        host.docker(&["container", "prune", "-f"])?;
         ensure!(host.docker(&["volume", "rm", volume]).is_err());
     }
+    // This includes the file `state`, which the next start must find.
+    cluster.ok("system prune -f --volumes")?;
+    host.docker(&["container", "prune", "-f"])?;
+    host.docker(&["volume", "prune", "-af"])?;
     // Without its data, the project would avoid this node.
     cluster.ok(&format!("create -m 64m -e constraint:node=={node} busybox"))?;
     contains(&up(&project)?, "the client's copy does not replace it")?;

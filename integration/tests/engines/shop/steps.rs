@@ -76,8 +76,15 @@ pub(super) fn cleanups(tour: &mut Tour<'_>) -> Result<Expected> {
     wait::until_true(
         "a container that holds the data",
         protection::TIMEOUT,
-        || Ok(!host.ps(&["-aq", "--filter", &filter])?.is_empty()),
+        || Ok(!host.docker(&["ps", "-q", "--filter", &filter])?.is_empty()),
     )?;
+    host.docker(&[
+        "container",
+        "prune",
+        "-f",
+        "--filter",
+        "label!=com.docker.compose.project",
+    ])?;
     host.docker(&["volume", "prune", "-af"])?;
 
     let note = tour.docker(&format!("{RUN} cat /data/note"))?;

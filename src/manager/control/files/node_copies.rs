@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::containers::create::Create;
+use api_compat::extensions::internal_objects::is_for_files;
 use api_compat::extensions::labels;
 use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::json::view::View;
@@ -464,5 +465,5 @@ pub(super) async fn has_running_user(host: &Host, volume: &str) -> Result<bool, 
         .within(TIMEOUT, host.list_running_with_volume(volume))
         .await?;
     let listed = View::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
-    Ok(listed.elements().next().is_some())
+    Ok(listed.elements().any(|item| !is_for_files(item)))
 }

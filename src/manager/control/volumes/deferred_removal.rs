@@ -9,7 +9,7 @@ use flotilla_planner::view::is_anonymous;
 use flotilla_state::Command;
 use http::StatusCode;
 
-use super::{Volumes, holders};
+use super::Volumes;
 use crate::engine_calls::{DISK_TIMEOUT, retry_unless_final};
 use crate::job_error::JobError;
 
@@ -40,7 +40,7 @@ impl Volumes {
             return Err(JobError::Pending("the volume is in use again"));
         }
         self.cleanup.remove_kept_users(host, name).await?;
-        Box::pin(holders::release(host, name)).await?;
+        self.release_from_holder(host, name).await?;
         let removed = host.within(DISK_TIMEOUT, host.remove_volume(&name)).await;
         // The container that mounts it may be a late create that the inventory does not show yet.
         let is_in_use = matches!(&removed, Err(error) if error.has_status(StatusCode::CONFLICT));

@@ -1,36 +1,35 @@
-//! Keeps a helper container on each data volume, because an engine neither removes nor prunes a volume that is in use.
+//! Keeps a [holder] on each node that has data volumes.
 //!
-//! **Invariant**: a holder is created only for a volume that its engine has. Otherwise the engine would create an empty one.
+//! **Invariant**: a holder mounts only volumes that its engine has. Otherwise the engine would create empty ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_engine::{Host, Removal};
+use flotilla_engine::{Host, ListKind, Removal, StartOutcome};
 use flotilla_model::NodeId;
-use flotilla_model::files::{DATA_PREFIX, Hasher};
+use flotilla_model::files::Storage;
+use flotilla_planner::files::holder;
+use flotilla_planner::overlay::{Program, SwitchImage};
 use flotilla_runtime::clock;
-use flotilla_state::uploads;
 use http::StatusCode;
-use serde_json::json;
 
 use super::Volumes;
+use super::operations::names_in;
 use crate::Error;
 use crate::background::Periodic;
-use crate::helper_container::{HelperContainer, ListedHelper};
-use crate::images::moved_tags::import_empty_image;
+use crate::helper_container::HelperContainer;
+use crate::networks::overlay::import_image;
 
-const LABEL_PREFIX: &str = "holder";
-/// How soon a new volume gets its holder.
+/// How soon a new volume is held.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How soon a holder is replaced after a prune of containers, and how soon a failure is retried.
+/// How soon a holder that was stopped or removed on its host is replaced, and how soon a failure is retried.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The background task that creates and removes holders.
 pub(crate) struct Holders<'a> {
     volumes: &'a Volumes,
-    /// The data volumes of each node at its last check, and when the next check is due.
+    /// The data volumes that each node had at its last check, and when the next check is due.
     checked: BTreeMap<NodeId, (BTreeSet<String>, Instant)>,
 }
 
@@ -54,28 +53,26 @@ impl Periodic for Holders<'_> {
     async fn run(&mut self) -> Result<(), Error> {
         let volumes = self.volumes;
         let cluster = volumes.core.cluster();
-        let mut wanted = BTreeMap::<NodeId, BTreeSet<String>>::new();
-        for volume in uploads::data_volumes(&cluster) {
-            if let Some(node) = volume.primary() {
-                let names = wanted.entry(node).or_default();
-                names.insert(volume.spec.name.clone());
-            }
-        }
-        let mut before = std::mem::take(&mut self.checked);
+        self.checked.retain(|node, _| cluster.node(*node).is_some());
         let mut outcome = Ok(());
         for host in volumes.core.fleet.by_name() {
             let node = host.info.id;
-            let names = wanted.remove(&node).unwrap_or_default();
-            let last = before.remove(&node);
-            if !host.is_up() || (names.is_empty() && last.is_none()) {
+            let mut names = holder::volumes_on(&cluster, node);
+            let listed = host.volumes();
+            names.retain(|name| listed.has(name) || listed.copies.contains_key(name));
+            let is_due = match self.checked.get(&node) {
+                Some((last, due)) => *last != names || clock::instant() >= *due,
+                None => !names.is_empty(),
+            };
+            if !host.is_up() || !is_due {
                 continue;
             }
-            if let Some(last) = last.filter(|it| it.0 == names && clock::instant() < it.1) {
-                self.checked.insert(node, last);
-                continue;
-            }
-            let result = Box::pin(volumes.update_holders(&host, &names)).await;
-            if !names.is_empty() || result.is_err() {
+            let guard = volumes.locks.for_creation(node).await;
+            let result = Box::pin(volumes.update_holder(&host, names.clone())).await;
+            drop(guard);
+            if names.is_empty() && result.is_ok() {
+                self.checked.remove(&node);
+            } else {
                 let due = clock::deadline(RECHECK_INTERVAL);
                 self.checked.insert(node, (names, due));
             }
@@ -89,72 +86,74 @@ impl Periodic for Holders<'_> {
 }
 
 impl Volumes {
-    /// Gives a node the holders of exactly these volumes.
-    async fn update_holders(
-        &self,
-        host: &Arc<Host>,
-        names: &BTreeSet<String>,
-    ) -> Result<(), Error> {
-        let mut missing = BTreeMap::<String, &str>::new();
-        for name in names {
-            missing.insert(label_of(name), name);
-        }
-        let mut outcome = Ok(());
-        let listed = host
-            .within(TIMEOUT, HelperContainer::list(host, None))
-            .await?;
-        for helper in listed {
-            if helper.label.starts_with(LABEL_PREFIX) && missing.remove(&helper.label).is_none() {
-                outcome = remove(host, &helper).await.and(outcome);
-            }
-        }
-        for (label, name) in missing {
-            outcome = self.create_holder(host, name, &label).await.and(outcome);
-        }
-        outcome
-    }
-
-    async fn create_holder(&self, host: &Arc<Host>, name: &str, label: &str) -> Result<(), Error> {
-        let _guard = self.locks.for_creation(host.info.id).await;
-        let inspected = host.within(TIMEOUT, host.inspect_volume(&name)).await?;
-        if inspected.status != StatusCode::OK {
+    /// Takes a volume that is about to be removed from its node's holder. The caller must hold the node's lock for removals.
+    pub async fn release_from_holder(&self, host: &Host, volume: &str) -> Result<(), Error> {
+        if !Storage::of_volume(volume).is_some_and(Storage::is_writable) {
             return Ok(());
         }
-        let image = host.within(TIMEOUT, import_empty_image(host, None)).await?;
-        let config = json!({"Binds": [format!("{name}:/data:ro")]});
-        let creating = HelperContainer::create(host, &image, label, config);
-        if let Err(error) = host.within(TIMEOUT, creating).await {
-            drop(host.within(TIMEOUT, host.remove_image(&image)).await);
-            return Err(error.into());
+        let mut names = holder::volumes_on(&self.core.cluster(), host.info.id);
+        names.remove(volume);
+        Box::pin(self.update_holder(host, names)).await
+    }
+
+    /// Gives a node a holder of exactly these volumes, and then removes any other.
+    async fn update_holder(&self, host: &Host, names: BTreeSet<String>) -> Result<(), Error> {
+        let updating = async {
+            let current = self.start_holder(host, names).await?;
+            for helper in HelperContainer::list(host, None).await? {
+                if holder::is_label(self.core.cluster_id(), &helper.label)
+                    && Some(&helper.label) != current.as_ref()
+                {
+                    host.remove_container(&helper.id, Removal::Force).await?;
+                }
+            }
+            Ok(())
+        };
+        host.within(TIMEOUT, updating).await
+    }
+
+    /// Returns the label of the running holder, or `None` if there is nothing to hold or no program for the node.
+    async fn start_holder(
+        &self,
+        host: &Host,
+        mut names: BTreeSet<String>,
+    ) -> Result<Option<String>, Error> {
+        let invalid = || host.client.invalid_response("not a list of volumes");
+        let listed = names_in(&host.list_volumes().await?).ok_or_else(invalid)?;
+        names.retain(|name| listed.contains(name));
+        let all = &self.core.settings.switch_images;
+        let image = SwitchImage::for_node(all, Program::Switch, &host.facts().arch);
+        let Some(image) = image.filter(|_| !names.is_empty()) else {
+            return Ok(None);
+        };
+        let cluster = self.core.cluster_id();
+        let label = || {
+            let images = host.images();
+            let own = images
+                .switch_images()
+                .filter(|(_, tag)| *tag == image.tag());
+            holder::label(cluster, &names, own.map(|(id, _)| id))
+        };
+        let create = async |label: &str| {
+            let body = holder::create_body(cluster, &image.name(), label, &names);
+            let name = holder::name(label);
+            host.create_container(Some(&name), body.to_string().into())
+                .await
+        };
+        let mut current = label();
+        let mut created = create(&current).await?;
+        if created.status == StatusCode::NOT_FOUND {
+            import_image(host, image).await?;
+            host.reread(ListKind::Images).await;
+            current = label();
+            created = create(&current).await?;
         }
-        Ok(())
+        if created.status != StatusCode::CONFLICT {
+            created.error_for_status(&host.info.name)?;
+        }
+        match host.start_container(&holder::name(&current)).await? {
+            StartOutcome::Refused(error) => Err(Error::Conflict(error.message)),
+            _ => Ok(Some(current)),
+        }
     }
-}
-
-/// Removes the holder of a volume that is about to be removed. The caller must hold the node's lock for removals.
-pub(super) async fn release(host: &Host, volume: &str) -> Result<(), Error> {
-    if !volume.starts_with(DATA_PREFIX) {
-        return Ok(());
-    }
-    let label = label_of(volume);
-    let listing = HelperContainer::list(host, Some(label.as_str()));
-    let listed = host.within(TIMEOUT, listing).await?;
-    for helper in listed {
-        remove(host, &helper).await?;
-    }
-    Ok(())
-}
-
-async fn remove(host: &Host, helper: &ListedHelper) -> Result<(), Error> {
-    let removal = host.remove_container(&helper.id, Removal::Force);
-    host.within(TIMEOUT, removal).await?;
-    // Another helper may have the same image, which is then removed with that one.
-    drop(host.within(TIMEOUT, host.remove_image(&helper.image)).await);
-    Ok(())
-}
-
-/// The label is as long as a task's ID, which `is_helper` accepts.
-fn label_of(volume: &str) -> String {
-    let hash = Hasher::of(volume).to_string();
-    format!("{LABEL_PREFIX}{hash:.19}")
 }

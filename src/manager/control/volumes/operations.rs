@@ -33,7 +33,7 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::{Volumes, holders};
+use super::Volumes;
 use crate::Error;
 use crate::job_error::{JobError, log_if_failed};
 use crate::leader::log::Proposal;
@@ -340,7 +340,7 @@ impl Volumes {
                     continue;
                 }
                 log_if_failed(host, &name, &result.map(drop));
-                let released = Box::pin(holders::release(host, name)).await;
+                let released = self.release_from_holder(host, name).await;
                 log_if_failed(host, &name, &released.map_err(JobError::from));
                 match host
                     .within(REMOVE_TIMEOUT, host.call(removal.call.clone()))
@@ -569,7 +569,7 @@ async fn forget_volume(
     }
 }
 
-fn names_in(body: &[u8]) -> Option<BTreeSet<String>> {
+pub(super) fn names_in(body: &[u8]) -> Option<BTreeSet<String>> {
     let view = View::parse(body).ok()?;
     let volumes = view.get("Volumes")?;
     Some(

@@ -2,6 +2,7 @@
 
 pub mod copies;
 pub mod edits;
+pub mod holder;
 pub mod layer_changes;
 pub mod on_node;
 pub mod placement;

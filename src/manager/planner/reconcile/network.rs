@@ -43,9 +43,11 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     })
 }
 
-/// Returns the image that the node's disk checks run, unless they are off.
+/// Returns the image that the node's disk checks and its holder run, unless it has neither.
 pub fn image_of_checks<'a>(view: &'a View<'a>, node: &Node) -> Option<&'a SwitchImage> {
-    view.cluster.image_records(node.info.id)?;
+    let id = node.info.id;
+    let has_holder = || !crate::files::holder::volumes_on(view.cluster, id).is_empty();
+    (view.cluster.image_records(id).is_some() || has_holder()).then_some(())?;
     overlay::program_image(view, node, Program::Switch).ok()
 }
 

@@ -197,7 +197,17 @@ async fn forward(
 
 async fn remove(proxy: &Proxy, name: &str, caller: &Caller) -> Result<(), ApiError> {
     let manager = &proxy.manager;
-    if Storage::of_volume(name) != Some(Storage::Data) {
+    let data = manager.files.data(name).map_err(from_manager)?;
+    let hosts = proxy
+        .fleet
+        .hosts_of(&Vec::from_iter(data.nodes.into_keys()));
+    if data.storage != Storage::Data {
+        let mut guards = Vec::new();
+        for host in &hosts {
+            guards.push(manager.volumes.lock_for_removal(host.info.id).await);
+            let released = manager.volumes.release_from_holder(host, name).await;
+            released.map_err(from_manager)?;
+        }
         return manager
             .files
             .remove_written_file(name)
@@ -206,9 +216,7 @@ async fn remove(proxy: &Proxy, name: &str, caller: &Caller) -> Result<(), ApiErr
     }
     let removal = VolumeRemovalRequest {
         name,
-        hosts: proxy
-            .fleet
-            .hosts_of(&manager.files.data_nodes(name).map_err(from_manager)?),
+        hosts,
         is_partial: false,
         call: EngineCall::delete(Operation::VolumeRemove.target(&[name])),
         force: false,

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flotilla_protocol::volume_files::HOLD;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -19,6 +20,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a stop.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_HEADER_BYTES: u64 = 64 << 10;
+const HELPER_LABEL: &str = "com.flotilla.helper";
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The node's engine.
@@ -114,8 +116,14 @@ impl Engine {
     /// Returns the name of a running container that mounts a volume, even if it is read-only.
     pub(crate) fn any_user(&self, volume: &str) -> Result<Option<String>> {
         let listed = self.list_users(volume)?;
+        // The holder of a node's data never reads it.
+        let is_holder = |item: &Value| {
+            let command = item["Command"].as_str().unwrap_or_default();
+            item["Labels"][HELPER_LABEL].is_string() && command.rsplit(' ').next() == Some(HOLD)
+        };
         let name = listed
-            .first()
+            .iter()
+            .find(|it| !is_holder(it))
             .map(|it| it["Names"][0].as_str().unwrap_or_default());
         Ok(name.map(|it| it.trim_start_matches('/').to_owned()))
     }

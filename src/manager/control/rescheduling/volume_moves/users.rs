@@ -39,7 +39,7 @@ pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users,
         let head = ItemFields::of(item);
         let mut mounts = head.mounts.iter();
         let is_user = mounts.any(|mount| volumes.contains(&*mount.name));
-        if !is_user || api_compat::extensions::internal_objects::is_helper(item) {
+        if !is_user || api_compat::extensions::internal_objects::is_for_files(item) {
             continue;
         }
         let seen = in_time(host, host.inspect_container(&head.id)).await?;
