@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::harness::{Suite, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
+use integration::wait;
 
 const VOLUMES: &str = "/var/lib/docker/volumes";
 
@@ -15,6 +17,7 @@ pub(crate) fn suite() -> Suite {
     let cases = vec![
         case("a_pull_includes_nested_data", nested),
         case("binds_inside_and_above_data_see_it", live_data),
+        case("lost_data_is_not_replaced_by_the_seed", lost_data),
         case("a_full_disk_leaves_a_directory_in_use_whole", |lab| {
             full_disk(lab.host(0))
         }),
@@ -105,7 +108,48 @@ services:
     late.ok(WRITE)?;
     ensure!(late.ok(READ)? == "paidpaidpaid");
     late.ok("--profile db down")?;
+    late.flotilla("files rm --project late")?.ok()?;
+
+    // A service cannot bind data, whichever comes first.
+    let mount = format!("type=bind,src={}/data,dst=/d,ro", late.dir().display());
+    cluster.ok("swarm init")?;
+    cluster.ok(&format!(
+        "service create -q --name reader --stop-signal KILL --mount {mount} busybox sleep 600"
+    ))?;
+    let error = late.run("up -d db")?.error_text()?;
+    ensure!(error.contains("a service gets only a copy of"), "{error}");
+    cluster.ok("service rm reader")?;
+    late.ok("--profile db down")?;
     late.flotilla("files rm --project late")?.ok().map(drop)
+}
+
+/// Neither a reader nor a writer gets the client's files in place of data that is lost.
+fn lost_data(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = compose_file(["./data:/data", "./app.db:/app.db"]);
+    let project = Project::new(&cluster, "lost", &file)?;
+    for path in ["data/row", "app.db"] {
+        project.write(path, "seed")?;
+    }
+    project.ok("up -d")?;
+    project.ok("exec b sh -c 'printf paid >/app.db'")?;
+    wait::until_true("the written file", Duration::from_secs(60), || {
+        Ok(project.flotilla("files ls -q")?.ok()?.lines().count() == 2)
+    })?;
+    let node = project.node()?;
+    project.ok("down")?;
+    cluster.flotilla(&format!("node rm --force {node}"))?.ok()?;
+
+    let dir = project.dir().display();
+    let read = format!("run --rm -v {dir}/data:/d:ro -v {dir}/app.db:/f:ro busybox cat /d/row /f");
+    cluster.assert_error(&format!("run --rm -v {dir}:/all:ro busybox true"), "lost")?;
+    for (service, path) in [("a", "./data"), ("b", "./app.db")] {
+        cluster.assert_error(&read, "lost")?;
+        let error = project.run(&format!("up -d {service}"))?.error_text()?;
+        ensure!(error.contains("lost"), "{error}");
+        project.flotilla(&format!("files rm {path}"))?.ok()?;
+    }
+    cluster.assert_output(&read, "seedseed")
 }
 
 /// Runs the case with the host's volumes on a small disk.

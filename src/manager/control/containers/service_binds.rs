@@ -41,7 +41,7 @@ impl Containers {
                     .await?;
                 let data = self.core.view(|view| stored::data_for(view, team, None));
                 for bind in binds.iter().filter(|it| uploads.contains_key(&it.source)) {
-                    copies::check_service_bind(bind, &data).map_err(Error::Rejected)?;
+                    copies::check_service_bind(&bind.source, &data).map_err(Error::Rejected)?;
                 }
             }
             for spec in specs {

@@ -44,7 +44,7 @@ impl Files {
                     .container
                     .and_then(|id| self.core.fleet.inventory.get(&id));
                 // The container may just have been removed.
-                if let Some(seen) = seen.filter(|it| it.state.is_up() && !it.is_task())
+                if let Some(seen) = seen.filter(|it| it.state.is_up())
                     && let Ok(theirs) = self.mounts_of(&other).await
                 {
                     self.check_current(&seen, &other, &theirs, writes_to)?;
@@ -70,6 +70,11 @@ impl Files {
             .core
             .view(|view| stored::data_for(view, placement.team.as_ref(), project.as_ref()));
         data.retain(|it| counts(&it.volume));
+        if container.is_task() {
+            let mut uploads = mounts.iter().filter(|it| copies::is_copy(it));
+            let checked = uploads.try_for_each(|it| copies::check_service_bind(&it.source, &data));
+            return checked.map_err(Error::Rejected);
+        }
         copies::check_current(&placement.name, mounts, project.as_ref(), &data)
             .map_err(Error::Rejected)
     }

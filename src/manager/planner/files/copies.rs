@@ -5,7 +5,7 @@
 
 use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
-use flotilla_model::files::{Bind, FileMount, Project, Storage, paths};
+use flotilla_model::files::{FileMount, Project, Storage, paths};
 use flotilla_model::inventory::Container;
 
 use super::stored::Data;
@@ -59,17 +59,17 @@ pub fn check_current(
 }
 
 /// Fails if a service's upload would stand in for data. Its tasks may run on any node, so they cannot mount that.
-pub fn check_service_bind(bind: &Bind, data: &[Data]) -> Result<(), ApiError> {
+pub fn check_service_bind(source: &str, data: &[Data]) -> Result<(), ApiError> {
     let is_hidden = |data: &&Data| {
         let root = &data.origin.source;
-        paths::below(root, &bind.source).is_some()
-            || (!data.origin.project.is_empty() && paths::below(&bind.source, root).is_some())
+        paths::below(root, source).is_some()
+            || (!data.origin.project.is_empty() && paths::below(source, root).is_some())
     };
     match data.iter().find(is_hidden) {
         Some(data) => Err(ApiError::conflict(format!(
-            "a service would get a copy of {}, and would not see the data of {}, which is in volume {}: bind another path, or \
+            "a service gets only a copy of {source}, and would not see the data of {}, which is in volume {}: bind another path, or \
              keep the data in a named volume",
-            bind.source, data.origin.source, data.volume
+            data.origin.source, data.volume
         ))),
         None => Ok(()),
     }

@@ -373,7 +373,7 @@ fn later_data_makes_a_copy_stale() {
         assert_eq!(is_current(&before), !is_stale, "{source}");
         assert!(is_current(&after), "{source}");
         let of_service = after.with_facts(&bind, |facts| {
-            check_service_bind(&facts.binds[0], facts.data)
+            check_service_bind(&facts.binds[0].source, facts.data)
         });
         assert_eq!(of_service.is_err(), is_stale, "{source}");
     }
