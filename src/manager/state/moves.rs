@@ -12,6 +12,7 @@ use std::sync::Arc;
 use flotilla_model::{BlobId, NodeId, Original, Placement, PortOrigin, RequestId};
 
 use crate::command::{Move, MoveReason, NewCreateSpec, NewVolume, Reservation};
+use crate::envelope::KEPT_FILES;
 use crate::networks::remember;
 use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
@@ -181,8 +182,8 @@ pub(super) fn move_all(
         if let Some(volumes) = volumes {
             volume_moves::complete_volume_move(cluster, volumes)?;
         }
-        // A container whose volumes move would keep the former copies from being removed.
-        replace_all(cluster, because, moves, volumes.is_none())?;
+        let keeps_originals = volumes.is_none() || cluster.feature_level() >= KEPT_FILES;
+        replace_all(cluster, because, moves, keeps_originals)?;
         volumes.map_or(Ok(()), |id| volume_moves::check_users_left(cluster, id))
     })
 }

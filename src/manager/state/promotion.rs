@@ -49,8 +49,7 @@ pub(super) fn promote(
             );
         }
         let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
-        let is_failover = because == MoveReason::Lost || cluster.is_down(from);
-        let keeps_originals = is_failover && cluster.feature_level() >= KEPT_FILES;
+        let keeps_originals = cluster.feature_level() >= KEPT_FILES;
         // The containers leave as in a planned move even after a loss, because their node is fenced.
         moves::replace_all(cluster, MoveReason::Planned, moves, keeps_originals)?;
         for request in replaced {

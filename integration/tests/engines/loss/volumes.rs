@@ -101,6 +101,7 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
             .collect::<Result<Vec<_>>>()?;
         Ok(left.iter().all(String::is_empty))
     })?;
+    shell(&cluster, "db", "echo mine >/note")?;
     // The manager is killed during the next move and resumes it after a restart.
     let third = lab.hosts().iter().map(|host| host.name());
     let third = third.filter(|name| *name != from && *name != to);
@@ -121,7 +122,13 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     })?;
     let after = shell(&cluster, "db", DESCRIBE_FILES)?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
-    Ok(())
+    // This original has a file outside the volume.
+    wait::until_true("the original's file", SETTLE_TIMEOUT, || {
+        Ok(cluster
+            .run("cp db.superseded:/note -")?
+            .stdout
+            .contains("mine"))
+    })
 }
 
 pub(super) fn drained(lab: &Lab) -> Result<()> {

@@ -8,6 +8,7 @@ use flotilla_state::{Cause, Command, DeferredJob, Tombstone, cancelled_moves};
 use http::StatusCode;
 
 use super::Cleanup;
+use super::replaced::has_own_files;
 use crate::engine_calls::{REMOVAL_TIMEOUT, stop};
 use crate::job_error::JobError;
 
@@ -50,13 +51,17 @@ impl Cleanup {
         };
         match tombstone.container.or_else(|| self.find_unbound(tombstone)) {
             Some(container) => {
-                if self.remove_stopped_by_move(host, container).await? {
+                let may_keep = cluster.replaced(tombstone.node, request).is_some();
+                if self
+                    .remove_stopped_by_move(host, container, may_keep)
+                    .await?
+                {
                     return Ok(());
                 }
                 // A container whose replacement has been running for a while needs no graceful stop.
                 let is_moving = cluster.replacement_of(container).is_some();
                 let is_graceful = is_moving && cluster.is_ready(tombstone.node);
-                if cluster.replaced(tombstone.node, request).is_some() {
+                if may_keep {
                     return self
                         .retire_replaced(host, container, &tombstone.name, is_graceful)
                         .await;
@@ -72,14 +77,18 @@ impl Cleanup {
 
     /// Removes a container whose volumes have moved, and returns true if that is done. If it has started after the move's
     /// last check, as by a request that was delayed, its writes are missing from the new node. Its volumes are then kept.
+    /// With `may_keep`, one that has files of its own stays.
     async fn remove_stopped_by_move(
         &self,
         host: &Host,
         container: ContainerId,
+        may_keep: bool,
     ) -> Result<bool, JobError> {
         let node = host.info.id;
         let names = self.core.view(|view| moved_away(view, container));
-        if names.is_empty() {
+        if names.is_empty()
+            || (may_keep && !matches!(has_own_files(host, container).await, Ok(false)))
+        {
             return Ok(false);
         }
         match self.remove_container(host, container, false).await {

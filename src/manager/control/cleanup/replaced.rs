@@ -241,7 +241,10 @@ async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, flotilla_eng
 }
 
 /// Returns true if a container's writable layer has files that may be data.
-async fn has_own_files(host: &Host, id: ContainerId) -> Result<bool, flotilla_engine::Error> {
+pub(super) async fn has_own_files(
+    host: &Host,
+    id: ContainerId,
+) -> Result<bool, flotilla_engine::Error> {
     let inspect = host.within(TIMEOUT, host.inspect_container(&id)).await?;
     let changes = host
         .within(CHANGES_TIMEOUT, host.container_changes(&id))

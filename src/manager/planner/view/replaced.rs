@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::inventory::Container;
+use flotilla_model::inventory::{Container, superseded};
 use flotilla_model::{NodeId, Placement};
 use flotilla_state::Replaced;
 use jiff::Timestamp;
@@ -39,12 +39,13 @@ impl View<'_> {
 
     /// Returns why a container must not leave another original behind.
     pub(crate) fn too_many_originals(&self, placement: &Placement) -> Option<String> {
-        let originals = placement
-            .past
-            .iter()
-            .filter_map(|id| self.inventory.get(id));
-        let held = originals.filter(|it| self.kept(it).is_some_and(|record| record.is_held));
-        let count = held.count();
+        // A container that Compose recreates has no past, but the same name.
+        let nodes = self.cluster.nodes();
+        let kept = nodes.flat_map(|node| self.cluster.replaced_on(node.id));
+        let held = kept.filter(|it| it.is_held);
+        let originals = held.filter_map(|it| self.inventory.get(&it.container));
+        let is_own = |name: &str| superseded::name_without_suffix(name) == Some(&placement.name);
+        let count = originals.filter(|it| is_own(&it.name())).count();
         (count >= MAX_HELD_ORIGINALS).then(|| {
             format!(
                 "it has left files behind in {count} superseded containers: copy what you need from those that \
