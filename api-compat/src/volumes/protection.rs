@@ -80,6 +80,11 @@ impl Options {
         Ok(options)
     }
 
+    /// Returns true if the volume has a lease, and its standby copy may be promoted without an operator.
+    pub const fn is_fenced(&self) -> bool {
+        self.replica.is_some() && self.has_fencing
+    }
+
     /// Returns true if a change to `other` may begin or end the volume's lease.
     pub const fn differs_in_fencing(&self, other: &Self) -> bool {
         self.has_fencing != other.has_fencing || self.had_fencing != other.had_fencing

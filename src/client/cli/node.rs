@@ -72,8 +72,8 @@ enum Command {
     Roll(Roll),
     /// Confirm that a node is powered off, so its containers are rescheduled immediately
     ///
-    /// Containers labelled com.flotilla.exclusive=true must never run twice, so they leave an unreachable node only
-    /// after this. Make sure that nothing runs on the machine. Fails if the node responds.
+    /// Exclusive containers, such as the only writer of a shared volume, must never run twice, so they leave an
+    /// unreachable node only after this. Make sure that nothing runs on the machine. Fails if the node responds.
     ConfirmLost(ConfirmLost),
     /// Change a node's labels, availability, address or endpoint
     Update(Update),

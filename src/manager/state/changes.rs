@@ -95,6 +95,21 @@ pub fn placements<'a>(
     before.placements.diff(&cluster.placements).map(latest)
 }
 
+/// Returns the placements with a volume that has gained or lost its fencing since `before`.
+pub fn refenced<'a>(cluster: &'a Cluster, before: &'a Cluster) -> Vec<&'a Arc<Placement>> {
+    let mut users = Vec::new();
+    for item in before.volumes.diff(&cluster.volumes) {
+        if let DiffItem::Update { old, new } = item
+            && old.1.options().is_fenced() != new.1.options().is_fenced()
+            && let Some(node) = new.1.primary()
+        {
+            let there = cluster.placements_on(node);
+            users.extend(there.filter(|it| it.volumes.contains(&new.1.spec.name)));
+        }
+    }
+    users
+}
+
 /// Returns the ingress ports of the routed containers that differ from `before`.
 pub fn routed_ports(cluster: &Cluster, before: &Cluster) -> BTreeSet<(Protocol, u16)> {
     let mut routed = cluster

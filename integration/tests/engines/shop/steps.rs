@@ -105,14 +105,13 @@ pub(super) fn standby_copies(tour: &mut Tour<'_>) -> Result<Expected> {
         "compose.override.yaml",
         "services: {redis: {labels: {com.flotilla.on-node-loss: move}}}",
     )?;
-    // Limit: a host that returns after a failover restarts the containers that are older than the protection.
-    tour.docker("compose up -d --force-recreate")?;
+    tour.docker("compose up -d --no-deps redis")?;
     wait_for_copies(tour)?;
     // The delay of an alert restarts only after 5 seconds without a problem. The next step must not inherit this one's.
     thread::sleep(Duration::from_secs(10));
     Ok(Expected {
-        release: Some(tour.checkout.release()),
-        outage: Duration::from_secs(75),
+        // Only Redis is recreated.
+        outage: Duration::from_secs(30),
         passing_alerts: vec![LATE_IMAGES.to_owned()],
         ..Expected::default()
     })
@@ -281,6 +280,7 @@ pub(super) fn restore(tour: &mut Tour<'_>) -> Result<Expected> {
     tour.docker("compose up -d")?;
     wait_for_copies(tour)?;
     Ok(Expected {
+        release: Some(tour.checkout.release()),
         outage: Duration::from_secs(75),
         loss: Some(backed_up..stopped),
         ..Expected::default()

@@ -283,7 +283,7 @@ pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
             .into_iter()
             .map(Key::Request),
     );
-    for placement in &placements {
+    for placement in placements.iter().chain(&changes::refenced(now, before)) {
         keys.insert(Key::Request(placement.request));
         keys.extend(placement.container.map(Key::Container));
     }

@@ -108,7 +108,7 @@ pub fn mounts_fenced_volume(view: &View<'_>, wanted: &Create<'_>) -> bool {
             Some(record) => record.options(),
             None => Options::parse(given).unwrap_or_default(),
         };
-        options.replica.is_some() && options.has_fencing
+        options.is_fenced()
     })
 }
 

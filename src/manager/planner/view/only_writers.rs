@@ -1,4 +1,5 @@
 //! Finds the containers and services that are exclusive by default, because nothing else writes to a shared volume of theirs.
+//! So is a container that is older than the automatic failover of its volume; a later one is exclusive from its create.
 //!
 //! A volume with several lasting writers shows that the application expects them. One-off containers and jobs show nothing.
 //!
@@ -63,12 +64,7 @@ pub(crate) fn is_exclusive_service(view: &View<'_>, id: ServiceId, spec: &Servic
         all.filter(|mount| mount.kind == "volume")
     };
     // Such a service moves only with that volume, whose lease has stopped the former task by then.
-    let is_fenced = || {
-        let records = mounts().filter_map(|mount| view.cluster.volume(&mount.source));
-        records
-            .map(|record| record.options())
-            .any(|options| options.replica.is_some() && options.has_fencing)
-    };
+    let has_lease = || mounts().any(|mount| is_fenced(view, &mount.source));
     let is_own =
         |other: &Placement| matches!(other.owner, Owner::Task { service, .. } if service == id);
     matches!(spec.mode, Mode::Replicated { replicas: 0 | 1 })
@@ -76,21 +72,30 @@ pub(crate) fn is_exclusive_service(view: &View<'_>, id: ServiceId, spec: &Servic
             .filter(|mount| !mount.is_read_only())
             .filter_map(|mount| shared(view, &mount.source))
             .any(|volume| !has_other_writer(view, volume, &is_own))
-        && !is_fenced()
+        && !has_lease()
 }
 
 /// Returns whether a container should be exclusive by default, or `None` if that is unknown or does not apply.
 fn is_wanted(view: &View<'_>, placement: &Placement) -> Option<bool> {
     let container = view.inventory.get(&placement.container?)?;
-    if placement.belongs_to_task() || !depends_on_others(view, container) {
+    if placement.belongs_to_task() {
         return None;
+    }
+    // After a failover, its engine would start it on the superseded data.
+    let has_lease = |it: &Container| it.volumes.iter().any(|name| is_fenced(view, name));
+    if placement.if_lost.restarts && has_lease(container) {
+        return Some(true);
+    }
+    let needed = needed(view, container);
+    let may_follow = needed.iter().any(|it| it.if_lost.is_exclusive_by_default);
+    if !may_follow && !depends_on_others(view, container) {
+        return placement.if_lost.is_exclusive_by_default.then_some(false);
     }
     let label = container.label(labels::EXCLUSIVE);
     if label.is_some_and(|it| values::boolean(&it) == Some(false)) {
         return Some(false);
     }
     // Its engine would restart it before the cluster has restarted the other one, and give up.
-    let needed = needed(view, container);
     if placement.if_lost.restarts && needed.iter().any(|it| it.if_lost.exclusive.is_some()) {
         return Some(true);
     }
@@ -108,6 +113,11 @@ fn is_wanted(view: &View<'_>, placement: &Placement) -> Option<bool> {
         }
     }
     Some(false)
+}
+
+fn is_fenced(view: &View<'_>, name: &str) -> bool {
+    let record = view.cluster.volume(name);
+    record.is_some_and(|it| it.is_protected() && it.options().is_fenced())
 }
 
 fn shared<'a>(view: &View<'a>, name: &str) -> Option<&'a Volume> {
@@ -156,6 +166,7 @@ fn writes(container: &Container, volume: &str) -> Option<bool> {
 mod tests {
     use api_compat::containers::restart_policy::RestartPolicy;
     use flotilla_model::{RequestId, VolumeSpec};
+    use flotilla_state::protection::ProtectionStep;
     use flotilla_state::{Command, RestartStep};
     use serde_json::{Value, json};
 
@@ -211,6 +222,28 @@ mod tests {
             }
             let expected = expected.then_some(Exclusivity::Begins);
             assert_eq!(due_for_first(&world), expected, "{own} beside {other:?}");
+        }
+    }
+
+    #[test]
+    fn a_later_automatic_failover_makes_a_container_exclusive() {
+        for (failover, expected) in [("wait", None), ("auto", Some(Exclusivity::Begins))] {
+            let mut world = World::swarm(&[flotilla_model::Resources::ZERO; 2]);
+            let mut reserved = reservation(1, 1, "db", &[], &["data"]);
+            reserved.if_lost.restarts = true;
+            let mount = json!({"Type": "volume", "Name": "data", "RW": true});
+            world.starts(reserved, json!({"Mounts": [mount]}));
+            assert_eq!(due_for_first(&world), None);
+            let overrides = [(labels::REPLICA, "1s"), (labels::FAILOVER, failover)];
+            let step = ProtectionStep::SetOverrides {
+                overrides: overrides
+                    .map(|(it, value)| (it.to_owned(), value.to_owned()))
+                    .into(),
+                changes_fencing: true,
+            };
+            let name = "data".to_owned();
+            world.apply(Command::ProtectVolume { name, step });
+            assert_eq!(due_for_first(&world), expected, "{failover}");
         }
     }
 

@@ -286,7 +286,7 @@ pub(super) fn stops_first(context: &ServiceContext<'_>, former: &[ObservedTask<'
         true => &context.spec.update,
         false => context.update_config(),
     };
-    config.order == UpdateOrder::StopFirst
+    config.order == UpdateOrder::StopFirst || context.is_exclusive()
 }
 
 /// Returns true if the tasks that run in a slot are replaced only to move them to other nodes.
