@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::labels;
+use api_compat::extensions::local_edits::LocalEdits;
 use api_compat::extensions::original_request::Requested;
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
@@ -153,6 +154,12 @@ pub fn restored_body(
     }
     let current = with_anonymous_volumes(text.as_bytes(), mounts)?;
     let mut body = Body::parse(&current)?;
+    // Version 0.4 has stored values that no longer exist.
+    let edits = ["Labels", labels::LOCAL_EDITS];
+    let stored = body.edit().root().at(&edits).and_then(|it| it.str());
+    if stored.is_some_and(|it| LocalEdits::parse(&it).is_err()) {
+        body.edit().remove(&edits);
+    }
     let name = body.read()?.image;
     if let Some(OriginalImage::ById(id)) =
         image_id.map(|id| images::original_image(view, &name, id))
