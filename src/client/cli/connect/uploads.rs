@@ -40,7 +40,7 @@ pub(crate) async fn send_with_files(
     managers: &Managers,
 ) -> Result<Response<Body>, ApiError> {
     let (mut parts, body) = request.into_parts();
-    let mut report = Report::default();
+    let mut report = Report::first();
     let body = portable_body(body);
     let binds = &portable_body(Bytes::copy_from_slice(binds));
     if cfg!(windows) {

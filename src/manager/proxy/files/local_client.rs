@@ -42,7 +42,7 @@ pub(crate) async fn handle(proxy: &Arc<Proxy>, mut exchange: Exchange) -> Outcom
     };
     let reader = exchange.peer.process.zip(proxy.settings.socket.as_deref());
     if let Some((process, socket)) = reader.filter(|_| !is_create || has_path()) {
-        let mut report = Report::default();
+        let mut report = Report::first();
         for round in 1.. {
             let mut attempt = exchange.with_body(body.clone());
             let value = HeaderValue::try_from(report.to_header()).map_err(failed)?;

@@ -27,7 +27,7 @@ pub(crate) fn report_of_compose(exchange: &Exchange) -> Result<Option<Report>, A
     let agent = agent.and_then(|it| it.to_str().ok()).unwrap_or_default();
     // Some versions keep the default of the CLI's library.
     match agent.starts_with("compose/") || agent.starts_with("Docker-Client/unknown-version") {
-        true => super::report(exchange.headers()),
+        true => Ok(super::report(exchange.headers())?.filter(|it| it.reads_volumes)),
         false => Ok(None),
     }
 }

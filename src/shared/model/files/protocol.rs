@@ -52,6 +52,18 @@ pub struct Report {
     /// The response to [`Need::Volumes`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeMap<String, DeclaredVolumes>>,
+    /// False for a program of version 0.4, which fails if it is asked for [`Need::Volumes`].
+    pub reads_volumes: bool,
+}
+
+impl Report {
+    /// Returns the report of a request's first attempt.
+    pub fn first() -> Self {
+        Self {
+            reads_volumes: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// The volumes of a Compose project by their keys. Lacks those about which nothing is known.
