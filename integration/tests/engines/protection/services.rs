@@ -117,5 +117,18 @@ fn labels_in_compose(cluster: &Cluster) -> Result<()> {
         anyhow::bail!("the removed volume is gone: {volumes}");
     };
     cluster.ok(&format!("run --rm -v {old}:/old busybox ls /old/row"))?;
+
+    // Flotilla does not know the value of a variable, so Compose recreates this volume, which is not protected yet.
+    let project = Project::new(cluster, "unread", &file(""))?;
+    project.ok("up -d")?;
+    project.ok("exec -T db touch /v/row")?;
+    let labels = "com.flotilla.replica: '${EVERY:-1s}'";
+    project.write("compose.yaml", &file(labels))?;
+    project.ok("up -d --yes")?;
+    let volumes = cluster.ok("volume ls -q")?;
+    let Some(old) = volumes.lines().find(|it| it.contains("/unread_data")) else {
+        anyhow::bail!("the recreated volume is gone: {volumes}");
+    };
+    cluster.ok(&format!("run --rm -v {old}:/old busybox ls /old/row"))?;
     Ok(())
 }

@@ -105,6 +105,8 @@ pub struct VolumeRemovalRequest<'a> {
     pub call: EngineCall,
     /// Defer the removal on nodes that are down.
     pub force: bool,
+    /// The client is Compose.
+    pub is_of_compose: bool,
 }
 
 impl Volumes {
@@ -303,6 +305,7 @@ impl Volumes {
             if !removal.is_partial {
                 self.check_copy_given_up(name).await?;
             }
+            let is_recreated = removal.is_of_compose && self.is_recreated(name).await;
             let mut hosts = removal.hosts;
             hosts.sort_by_key(|host| host.info.id);
             let mut locks = Vec::new();
@@ -316,7 +319,9 @@ impl Volumes {
             if let Some(host) = down.first().filter(|_| !removal.force) {
                 host.ready()?;
             }
-            let retaining = self.core.view(|view| retention::node_for(view, name));
+            let retaining = self
+                .core
+                .view(|view| retention::node_for(view, name, is_recreated));
             if let Some(node) = retaining.filter(|_| !removal.is_partial) {
                 let name = name.to_owned();
                 self.core

@@ -6,6 +6,8 @@
 //! | commit: that volume is retained | both volumes expire |
 //! | the engine removes the empty volume, and the commit forgets it | the node does not list it, so it is forgotten |
 
+use std::time::Duration;
+
 use flotilla_engine::ListKind;
 use flotilla_planner::protection::retention::{self, Renaming};
 use flotilla_protocol::keeper::Job;
@@ -17,7 +19,19 @@ use crate::agents::jobs::KeeperJob;
 use crate::engine_calls::DISK_TIMEOUT;
 use crate::leader::term::Term;
 
+/// How long `docker compose down` may take to remove a project's networks.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl Volumes {
+    /// Returns true if Compose removes a volume only to create it again.
+    pub(super) async fn is_recreated(&self, name: &str) -> bool {
+        let is_down = self.core.until_view(
+            |_| Vec::new(),
+            |view| !retention::may_be_recreated(view, name),
+        );
+        tokio::time::timeout(DOWN_TIMEOUT, is_down).await.is_err()
+    }
+
     /// Renames the retained volumes that keep new ones with these names off their nodes. Returns true if that has freed a node.
     pub(crate) async fn free_names(&self, term: &Term, names: &[&str]) -> bool {
         let renamings = self.core.view(|view| retention::renamings(view, names));

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::NodeId;
 use flotilla_model::files::Storage;
 use flotilla_state::{Command, retained_volumes};
 
+use super::{compose, keeper_obstacle};
 use crate::reconcile::Action;
 use crate::view::View;
 
@@ -13,16 +15,30 @@ use crate::view::View;
 const MAX_REQUEUE_DELAY: Duration = Duration::from_mins(1);
 
 /// Returns the node that retains a volume if a user removes it now. A bound path is left out, because it is removed
-/// only to start over with the client's files.
-pub fn node_for(view: &View<'_>, name: &str) -> Option<NodeId> {
+/// only to start over with the client's files. `is_recreated`: see [`may_be_recreated`].
+pub fn node_for(view: &View<'_>, name: &str, is_recreated: bool) -> Option<NodeId> {
     let volume = view.cluster.volume(name)?;
     let node = volume.primary()?;
     let seen = view.inventory.node(node)?;
     (retained_volumes::is_enabled(view.cluster)
-        && volume.is_kept_in_prunes()
+        && (volume.is_kept_in_prunes() || is_recreated)
         && Storage::of_volume(name).is_none()
         && (seen.volumes.has(name) || !view.is_observable(node)))
     .then_some(node)
+}
+
+/// Returns true if Compose may be removing a volume in order to recreate it, which it offers when it finds new labels. Only `down`
+/// also removes the project's networks. Without a keeper, the old volume could not give up its name.
+pub fn may_be_recreated(view: &View<'_>, name: &str) -> bool {
+    view.cluster.volume(name).is_some_and(|volume| {
+        let labels = volume.spec.labels.as_ref();
+        let project = labels.and_then(|it| it.get(COMPOSE_PROJECT));
+        let has_keeper = |node| keeper_obstacle(view, node).is_none();
+        !volume.is_kept_in_prunes()
+            && compose::key(volume).is_some()
+            && volume.primary().is_some_and(has_keeper)
+            && project.is_some_and(|it| view.cluster.networks_of_group(it).next().is_some())
+    })
 }
 
 /// A retained volume that gives up its name.

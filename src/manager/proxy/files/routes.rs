@@ -220,6 +220,7 @@ async fn remove(proxy: &Proxy, name: &str, caller: &Caller) -> Result<(), ApiErr
         is_partial: false,
         call: EngineCall::delete(Operation::VolumeRemove.target(&[name])),
         force: false,
+        is_of_compose: false,
     };
     match manager
         .volumes

@@ -21,12 +21,17 @@ use crate::Proxy;
 use crate::forward::exchange::{Exchange, read_body};
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
-/// Returns the report of a request from Compose, if the client's files can be read.
-pub(crate) fn report_of_compose(exchange: &Exchange) -> Result<Option<Report>, ApiError> {
+/// Returns true for a request from Compose.
+pub(crate) fn is_of_compose(exchange: &Exchange) -> bool {
     let agent = exchange.headers().get(USER_AGENT);
     let agent = agent.and_then(|it| it.to_str().ok()).unwrap_or_default();
     // Some versions keep the default of the CLI's library.
-    match agent.starts_with("compose/") || agent.starts_with("Docker-Client/unknown-version") {
+    agent.starts_with("compose/") || agent.starts_with("Docker-Client/unknown-version")
+}
+
+/// Returns the report of a request from Compose, if the client's files can be read.
+pub(crate) fn report_of_compose(exchange: &Exchange) -> Result<Option<Report>, ApiError> {
+    match is_of_compose(exchange) {
         true => Ok(super::report(exchange.headers())?.filter(|it| it.reads_volumes)),
         false => Ok(None),
     }

@@ -689,7 +689,7 @@ fn a_removed_volume_expires_unless_it_is_brought_back() {
         let listed = serde_json::json!([{"Name": "data", "Driver": "local"}]);
         world.lists_volumes(1, &listed);
         assert_eq!(
-            world.view(|view| retention::node_for(view, "data")),
+            world.view(|view| retention::node_for(view, "data", false)),
             Some(node)
         );
         world.apply(Command::RetainVolume { node, name: name() });
@@ -700,7 +700,10 @@ fn a_removed_volume_expires_unless_it_is_brought_back() {
                 on: Some(node),
                 is_created: true,
             });
-            assert_eq!(world.view(|view| retention::node_for(view, "data")), None);
+            assert_eq!(
+                world.view(|view| retention::node_for(view, "data", false)),
+                None
+            );
         }
         let renamed = |names| world.view(|view| retention::renamings(view, names).len());
         assert_eq!(renamed(&["data"]), usize::from(!is_brought_back));

@@ -60,6 +60,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
         is_partial: found.is_partial,
         call: EngineCall::delete(target).at(exchange.version),
         force: forced,
+        is_of_compose: crate::files::volume_labels::is_of_compose(&exchange),
     };
     let caller = &exchange.peer.caller;
     let removed = proxy.manager.volumes.remove_volume(removal, caller).await;
@@ -309,6 +310,7 @@ async fn prune_by_name(
         let reference = format!("{}/{}", host.info.name, spec.name);
         let removal = VolumeRemovalRequest {
             name: &spec.name,
+            is_of_compose: false,
             hosts: vec![Arc::clone(&host)],
             is_partial: proxy.manager.view(|view| find(view, &reference).is_partial),
             call: EngineCall::delete(Operation::VolumeRemove.target(&[&spec.name])),
