@@ -125,6 +125,14 @@ fn configuration(lab: &Lab) -> Result<()> {
         "! grep -rq opensesame /var/lib/docker/volumes /var/lib/docker/containers",
     )?;
     cluster.assert_output("exec files-api-1 stat -fc %T /run/secrets/key", "tmpfs")?;
+    // `flotilla uninstall` recognises such a container by the source of this mount.
+    let stored = cluster.call("GET", "/flotilla/v1/files", b"")?.json()?;
+    let mut stored = stored.as_array().into_iter().flatten();
+    let secret = stored
+        .find(|it| it["IsSecret"] == true)
+        .context("no secret")?;
+    let mounts = cluster.ok("ps --no-trunc --format {{.Mounts}} --filter name=files-api-1")?;
+    contains(&mounts, secret["Source"].as_str().context("no source")?)?;
     project.write("settings", "!")?;
     project.is_up_to_date()?;
 

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api_compat::extensions::labels;
 use clap::Args;
 use flotilla_model::Availability;
-use flotilla_model::admin_api::{State, VOLUMES, VolumeStatus};
+use flotilla_model::admin_api::{FILES, State, StoredPath, VOLUMES, VolumeStatus};
 use flotilla_model::parse::pluralize;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -32,8 +32,8 @@ pub struct Uninstall {
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Skip the hosts and nodes that do not respond, which then keep Flotilla's objects. If no manager responds, skip all
-    /// nodes and the backup
+    /// Skip the hosts and nodes that do not respond, which then keep Flotilla's objects, and accept the loss of uploaded
+    /// secrets. If no manager responds, skip all nodes and the backup
     #[arg(short, long)]
     force: bool,
 
@@ -48,6 +48,8 @@ struct Contents {
     services: Vec<String>,
     /// The running containers that are not tasks.
     containers: Vec<String>,
+    /// Those of them that have uploaded secrets.
+    with_secrets: Vec<String>,
     protected: Vec<VolumeStatus>,
 }
 
@@ -192,7 +194,9 @@ impl Contents {
                 .unwrap_or_default()
                 .is_empty()
         });
-        let names = running.iter().filter_map(|it| it["Names"][0].as_str());
+        let stored: Vec<StoredPath> = client.get(FILES).await?;
+        let secrets = stored.iter().filter(|it| it.is_secret);
+        let secrets = Vec::from_iter(secrets.map(|it| it.source.as_str()));
         let mut protected: Vec<VolumeStatus> = client.get(VOLUMES).await?;
         protected.retain(|volume| {
             ["backup", "replica"]
@@ -202,15 +206,14 @@ impl Contents {
         Ok(Self {
             members,
             services: services(&client).await?.iter().map(name).collect(),
-            containers: names
-                .map(|it| it.trim_start_matches('/').to_owned())
-                .collect(),
+            containers: running.iter().filter_map(container_name).collect(),
+            with_secrets: with_secrets(&running, &secrets),
             protected,
             client,
         })
     }
 
-    /// Fails if a node could not be cleaned, or if a manager would be left over.
+    /// Fails if a node could not be cleaned, if a manager would be left over, or if a container would not survive a reboot.
     fn check(&self, found: usize) -> Result<()> {
         let all = self.members.managers.len();
         ensure!(
@@ -227,8 +230,33 @@ impl Contents {
             "not all nodes can be cleaned:{}",
             lines(&self.members.problems())
         );
+        ensure!(
+            self.with_secrets.is_empty(),
+            "these containers have uploaded secrets, which are only in their hosts' memory, so they could not start after a \
+             reboot: {}. Copy the files to their hosts and recreate the containers, or remove them",
+            self.with_secrets.join(", ")
+        );
         Ok(())
     }
+}
+
+fn container_name(item: &Value) -> Option<String> {
+    Some(
+        item["Names"][0]
+            .as_str()?
+            .trim_start_matches('/')
+            .to_owned(),
+    )
+}
+
+/// `secrets` are paths on clients' machines.
+fn with_secrets(containers: &[Value], secrets: &[&str]) -> Vec<String> {
+    let has_secret = |item: &&Value| {
+        let mut mounts = item["Mounts"].as_array().into_iter().flatten();
+        mounts.any(|it| secrets.iter().any(|path| it["Source"] == *path))
+    };
+    let found = containers.iter().filter(has_secret);
+    found.filter_map(container_name).collect()
 }
 
 fn plan(hosts: &[Host], contents: Option<&Contents>, backup: &std::path::Path) -> Vec<String> {
@@ -309,4 +337,22 @@ async fn remove_managers(hosts: &[Host], out: &mut dyn Write) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_uploaded_secrets_count() {
+        let with = |name: &str, source: &str| json!({"Names": [format!("/{name}")], "Mounts": [{"Type": "tmpfs"}, {"Source": source}]});
+        let all = [
+            with("web", "/p/conf"),
+            with("db", "/p/key"),
+            json!({"Names": ["/plain"], "Mounts": null}),
+        ];
+        assert_eq!(with_secrets(&all, &["/p/key"]), ["db"]);
+    }
 }

@@ -397,6 +397,7 @@ pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
             source: data.origin.source,
             nodes: data.nodes.into_values().collect(),
             bytes: None,
+            is_secret: false,
         });
     let uploads = visible_uploads(view, caller.team.as_ref())
         .into_iter()
@@ -414,6 +415,7 @@ pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
                 .map(|node| view.node_name(*node))
                 .collect(),
             bytes: Some(upload.totals.bytes),
+            is_secret: !nodes_with_copy(view, &Storage::Secret.volume(upload.id)).is_empty(),
         });
     data.chain(uploads).collect()
 }

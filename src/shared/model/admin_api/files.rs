@@ -31,6 +31,9 @@ pub struct StoredPath {
     /// The size of an upload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// True for an upload that a node keeps in memory, as a secret.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_secret: bool,
 }
 
 /// The kind of a stored path.
