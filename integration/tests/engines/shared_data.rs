@@ -17,6 +17,7 @@ pub(crate) fn suite() -> Suite {
     let cases = vec![
         case("a_pull_includes_nested_data", nested),
         case("binds_inside_and_above_data_see_it", live_data),
+        case("an_adopted_container_gets_edits", adopted),
         case("lost_data_is_not_replaced_by_the_seed", lost_data),
         case("a_full_disk_leaves_a_directory_in_use_whole", |lab| {
             full_disk(lab.host(0))
@@ -121,6 +122,35 @@ services:
     cluster.ok("service rm reader")?;
     late.ok("--profile db down")?;
     late.flotilla("files rm --project late")?.ok().map(drop)
+}
+
+/// The cluster has not created these containers as far as it knows, as after a restore of the managers.
+fn adopted(lab: &Lab) -> Result<()> {
+    let host = lab.host(0);
+    let cluster = Cluster::of(&[host.tcp()], &[])?;
+    let file = compose_file(["./data:/files", "./conf:/files:ro"]);
+    let project = Project::new(&cluster, "adopted", &file)?;
+    let edit = |text| {
+        project.write("data/file", text)?;
+        project.write("conf/file", text)
+    };
+    edit("one")?;
+    project.ok("up -d")?;
+    let remove = format!("node rm --force {}", host.name());
+    cluster.flotilla(&remove)?.ok()?;
+    cluster
+        .flotilla(&format!("node add {}", host.tcp()))?
+        .ok()?;
+    cluster.wait_until_ready(1)?;
+    edit("second")?;
+    project.ok("up -d")?;
+    for service in ["a", "b"] {
+        let found = project.ok(&format!("exec {service} cat /files/file"))?;
+        ensure!(found == "second", "{service}: {found}");
+    }
+    project.is_up_to_date()?;
+    project.ok("down")?;
+    project.flotilla("files rm ./data")?.ok().map(drop)
 }
 
 /// Neither a reader nor a writer gets the client's files in place of data that is lost.

@@ -41,12 +41,15 @@ impl Files {
                     .request
                     .and_then(|request| cluster.placement(request));
                 // The container may just have been removed.
-                if let Some(placement) = placement.filter(|it| it.if_lost.has_files)
+                if let Some(placement) =
+                    placement.filter(|it| it.if_lost.has_files || container.has_files)
                     && let Ok(own) = self.mounts_of(placement).await
                 {
-                    if self
-                        .check_current(container, placement, &own, |_| true)
-                        .is_err()
+                    // The uploads of an adopted container are unknown, so only a new one is sure to have the client's files.
+                    if own.is_empty()
+                        || self
+                            .check_current(container, placement, &own, |_| true)
+                            .is_err()
                     {
                         stale.insert(container.id);
                     }

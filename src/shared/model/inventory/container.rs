@@ -190,6 +190,8 @@ pub struct Container {
     /// The volumes that it mounts. Anonymous ones have their engine's name.
     pub volumes: Box<[Box<str>]>,
     is_helper: bool,
+    /// True if it binds files that a cluster has served. The placement of an adopted container does not say so.
+    pub has_files: bool,
     /// True if it mounts images.
     pub(super) mounts_images: bool,
     /// True if another cluster created it.
@@ -309,6 +311,9 @@ impl Container {
             volumes: volumes(&head),
             is_helper: is_disk_check(&head)
                 || head.label(labels::HELPER).is_some() && View::parse(raw).is_ok_and(is_helper),
+            has_files: head.label(labels::FILES).is_some_and(|it| !it.is_empty())
+                && (head.mounts.iter())
+                    .any(|it| crate::files::Storage::of_volume(&it.name).is_some()),
             mounts_images: head.mounts.iter().any(is_image),
             is_of_another_cluster: cluster.is_some() && !is_managed,
             labels: label_hashes(&head, host.name.as_str()),

@@ -221,13 +221,14 @@ async fn start(
                     files.check_copies(&container, &placement).await?;
                 }
                 files.before_requested_start(&host, &placement).await?;
-                // Nobody's files go into another owner's data.
-                if let Some(report) = &report
-                    && takes_effect
-                    && placement.team == caller.team
-                {
-                    files.before_restart(&container, &placement, report).await?;
-                }
+            }
+            // Nobody's files go into another owner's data.
+            if let Some(report) = &report
+                && takes_effect
+                && placement.team == caller.team
+                && (placement.if_lost.has_files || container.has_files)
+            {
+                files.before_restart(&container, &placement, report).await?;
             }
             if placement.if_lost.socket.is_some() {
                 containers
