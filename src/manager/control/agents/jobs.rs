@@ -97,10 +97,12 @@ impl<'a> KeeperJob<'a> {
 
     fn check_nodes(&self, view: &View<'_>) -> Result<(), Error> {
         let of_server = || {
-            Some(format!(
-                "the repository is unavailable: {}",
-                peer_obstacle(view, self.server?)?
-            ))
+            let why = match view.cluster.node(self.server?) {
+                Some(node) => peer_obstacle(view, node.id)?,
+                None => "its node was removed: set it again with `flotilla volume repository`"
+                    .to_owned(),
+            };
+            Some(format!("the repository is unavailable: {why}"))
         };
         let obstacle = keeper_obstacle(view, self.node).or_else(of_server);
         obstacle.map_or(Ok(()), |why| Err(Error::Conflict(why)))
