@@ -413,7 +413,7 @@ fn restarts(lab: &Lab) -> Result<()> {
 /// Stands in for Ryuk, whose image is not at hand: once its client has gone, it removes and prunes what has the
 /// label that the client sent.
 const REAPER: &str = r#"echo ' Started!'
-filter=$(nc -l -p 8080 </dev/null | head -1 | sed 's/%3D/=/g')
+filter=$(echo ACK | nc -l -p 8080 | head -1 | sed 's/%3D/=/g')
 docker rm -fv $(docker ps -aq -f "$filter")
 for kind in network volume image; do docker $kind prune -f --filter "$filter"; done
 "#;
