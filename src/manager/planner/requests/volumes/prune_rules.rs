@@ -11,7 +11,7 @@ use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::files::Storage;
 use flotilla_model::{LOCAL_DRIVER, NodeId, Service, TeamName, Volume, VolumeSpec};
-use flotilla_state::{Cluster, protection, retained_volumes};
+use flotilla_state::{Cluster, protection, superseded};
 
 use super::lookup::is_unbound;
 use crate::access::ownership::check_uncontested;
@@ -120,7 +120,17 @@ fn may_expand_to(source: &str, service: &str, name: &str) -> bool {
     after.is_some_and(|after| is_ambiguous || may_expand_to(rest, service, after))
 }
 
-/// Returns true if a node's engine might prune a volume that is retained, or [is kept](is_kept). It knows nothing about those.
+/// Returns true for a node's volume that may have the only copy of earlier data: it is superseded, or a keeper has set its data aside
+/// under this name. Only a request that names it removes it.
+pub fn has_earlier_data(cluster: &Cluster, node: NodeId, name: &str) -> bool {
+    let is_set_aside = name.rsplit_once('-').is_some_and(|(start, time)| {
+        (start.ends_with(".removed") || start.ends_with(".superseded"))
+            && time.parse::<u64>().is_ok()
+    });
+    is_set_aside || superseded::is_superseded_volume(cluster, node, name)
+}
+
+/// Returns true if a node's engine might prune a volume that [is kept](is_kept). It knows nothing about those.
 pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bool, ApiError> {
     let all = wanted.bool_or("all", false)?;
     if all
@@ -128,9 +138,6 @@ pub fn endangers(cluster: &Cluster, node: NodeId, wanted: &Filters) -> Result<bo
             .next()
             .is_some()
     {
-        return Ok(true);
-    }
-    if retained_volumes::on(cluster, node).next().is_some() {
         return Ok(true);
     }
     // The data of a volume that is held, or has yet to be installed, may be on any node.
@@ -171,6 +178,27 @@ mod tests {
     use flotilla_model::Resources;
     use flotilla_state::Command;
     use flotilla_state::volume_holds::hold_recovered;
+
+    #[test]
+    fn superseded_and_set_aside_volumes_have_earlier_data() {
+        let mut world = World::new(2);
+        let names = vec!["old".to_owned()];
+        world.apply(Command::SupersedeVolumes {
+            node: node(1),
+            names,
+        });
+        for (number, name, expected) in [
+            (1, "old", true),
+            (2, "old", false),
+            (2, "db.removed-1799459062", true),
+            (2, "db.superseded-1799459062", true),
+            (2, "db.removed-files", false),
+            (2, "db-1", false),
+        ] {
+            let found = has_earlier_data(&world.cluster, node(number), name);
+            assert_eq!(found, expected, "{name} on {number}");
+        }
+    }
 
     #[test]
     fn prune_selects_anonymous_records_unless_all_is_set() {

@@ -13,8 +13,8 @@ use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{NodeId, TeamName, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::requests::node_lists::NodeLists;
-use flotilla_planner::requests::volumes::prune_rules::is_kept;
-use flotilla_state::{Cluster, deferred, retained_volumes, stray_volumes, superseded};
+use flotilla_planner::requests::volumes::prune_rules::{has_earlier_data, is_kept};
+use flotilla_state::{Cluster, deferred, stray_volumes, superseded};
 
 use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
@@ -98,7 +98,7 @@ impl Listing<'_> {
         let is_dangling_match = match self.wanted.dangling() {
             Some(dangling)
                 if is_kept(self.cluster, self.team, &volume.name)
-                    || retained_volumes::is_retained(self.cluster, node.id, &volume.name) =>
+                    || has_earlier_data(self.cluster, node.id, &volume.name) =>
             {
                 !dangling
             }

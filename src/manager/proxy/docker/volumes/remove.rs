@@ -16,10 +16,9 @@ use flotilla_planner::files::stored;
 use flotilla_planner::protection::whereabouts;
 use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
 use flotilla_planner::requests::volumes::prune_rules::{
-    endangers, is_pruned, of_team, unused_records,
+    endangers, has_earlier_data, is_pruned, of_team, unused_records,
 };
 use flotilla_planner::view::is_anonymous;
-use flotilla_state::retained_volumes;
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -168,7 +167,12 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let cluster = proxy.manager.cluster();
     let mut by_name = Vec::new();
     for host in &hosts {
-        by_name.push(is_old(host) || endangers(&cluster, host.info.id, &wanted)?);
+        let node = host.info.id;
+        let listed = host.volumes();
+        let has_earlier = listed
+            .names()
+            .any(|it| has_earlier_data(&cluster, node, it));
+        by_name.push(is_old(host) || has_earlier || endangers(&cluster, node, &wanted)?);
     }
     let pruned = hosts
         .into_iter()
@@ -303,7 +307,7 @@ async fn prune_by_name(
         let cluster = proxy.manager.cluster();
         if usage_data.ref_count != 0
             || !is_pruned(&cluster, &spec, wanted)
-            || retained_volumes::is_retained(&cluster, host.info.id, &spec.name)
+            || has_earlier_data(&cluster, host.info.id, &spec.name)
         {
             continue;
         }
