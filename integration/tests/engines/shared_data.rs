@@ -172,11 +172,14 @@ fn lost_data(lab: &Lab) -> Result<()> {
 
     let dir = project.dir().display();
     let read = format!("run --rm -v {dir}/data:/d:ro -v {dir}/app.db:/f:ro busybox cat /d/row /f");
-    cluster.assert_error(&format!("run --rm -v {dir}:/all:ro busybox true"), "lost")?;
+    cluster.assert_error(
+        &format!("run --rm -v {dir}:/all:ro busybox true"),
+        "is lost",
+    )?;
     for (service, path) in [("a", "./data"), ("b", "./app.db")] {
-        cluster.assert_error(&read, "lost")?;
+        cluster.assert_error(&read, "is lost")?;
         let error = project.run(&format!("up -d {service}"))?.error_text()?;
-        ensure!(error.contains("lost"), "{error}");
+        ensure!(error.contains("is lost"), "{error}");
         project.flotilla(&format!("files rm {path}"))?.ok()?;
     }
     cluster.assert_output(&read, "seedseed")

@@ -343,8 +343,8 @@ pub enum Refusal {
     },
     /// A volume's data is gone.
     #[error(
-        "the data of volume {volume} was on node {node}, and is gone: `flotilla volume restore {volume}` restores its backup, \
-         and after `docker volume rm {volume}` it starts empty"
+        "the data of volume {volume} was on node {node}, and is lost: add that node again if it still has the data. Otherwise \
+         `flotilla volume restore {volume}` restores a backup, and after `docker volume rm {volume}` it starts empty"
     )]
     VolumeLost {
         /// The volume.

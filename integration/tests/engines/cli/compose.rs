@@ -607,7 +607,7 @@ fn recreated_while_down(lab: &Lab) -> Result<()> {
     let host = power_off(lab, &cluster, &node)?;
     cluster.flotilla(&format!("node rm --force {node}"))?.ok()?;
     let error = project.run("up -d")?.error_text()?;
-    ensure!(error.contains("and is gone"), "{error}");
+    ensure!(error.contains("and is lost"), "{error}");
     cluster.ok("volume rm shop_data")?;
     project.ok("up -d")?;
     write("new")?;

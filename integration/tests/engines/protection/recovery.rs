@@ -75,7 +75,7 @@ pub(crate) fn wiped_volume(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     host.docker(&["volume", "rm", "data"])?;
     cluster.manager.start_again()?;
     wait_for(&cluster.manager.unix(), "data", "the loss", |it| {
-        it.problems.concat().contains("is gone")
+        it.problems.concat().contains("is lost")
     })?;
     cluster.ok("volume create data")?;
     wait_for_task_error(cluster, "`docker volume rm data`")?;
@@ -196,7 +196,7 @@ pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
 
     cluster.flotilla("node rm --force host2")?.ok()?;
     let refused = cluster.docker().run(&["volume", "create", "host3/data"])?;
-    contains(&refused.error_text()?, "is gone")?;
+    contains(&refused.error_text()?, "is lost")?;
     fill(2)?;
     let advice = "`docker volume create host3/data`";
     wait_for(&cluster.manager.unix(), "data", "the advice", |it| {

@@ -107,7 +107,9 @@ pub(super) fn why_not_automatic(
         return Some(why.to_string());
     }
     match volume.options().max_loss {
-        None => Some(format!("it waits for its node; {command}")),
+        None => Some(format!(
+            "it waits for its node; if that is off, run `flotilla node confirm-lost`, and then {command}"
+        )),
         // Only the path to the leader is broken.
         Some(_) if copy.silence < SILENCE => Some("its node still reaches the standby".to_owned()),
         Some(limit) if loss(view, volume, &copy) > limit => {

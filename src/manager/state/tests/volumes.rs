@@ -242,7 +242,7 @@ fn an_unprotected_volume_of_a_removed_node_waits_for_its_removal() {
     });
     assert_eq!(volumes_of(&world), ["data unbound"]);
     let why = world.refused(mounting(2, 2, &["data"]));
-    assert!(why.contains("was on node host1, and is gone"), "{why}");
+    assert!(why.contains("was on node host1, and is lost"), "{why}");
     world.ok(remove_volume("data", None, &[]));
     world.ok(mounting(2, 2, &["data"]));
 }

@@ -105,7 +105,7 @@ impl Scheduler {
             let why = match &group.obstacle {
                 Some(why) => Some(format!("its standby copy cannot be promoted: {why}")),
                 None => (!is_automatic).then(|| {
-                    format!("it waits; `flotilla volume promote {volume}` continues on {node}")
+                    format!("it waits; after `flotilla node confirm-lost`, `flotilla volume promote {volume}` continues on {node}")
                 }),
             };
             for stranded in loss
