@@ -5,6 +5,7 @@
 
 mod checkout;
 mod customers;
+mod data_steps;
 mod expected;
 mod orders;
 mod outsider;
@@ -32,7 +33,10 @@ const WHOLE: &[Step] = &[
     ("deploy", steps::deploy),
     ("new release", steps::new_release),
     ("rollback", steps::rollback),
-    ("cleanups", steps::cleanups),
+    ("cleanups", data_steps::cleanups),
+    ("bound files", data_steps::bound_files),
+    ("kept data", data_steps::kept_data),
+    ("only writer", data_steps::only_writer),
     ("standby copies", steps::standby_copies),
     ("outsider", steps::outsider),
     ("power cut", steps::power_cut),

@@ -16,7 +16,7 @@ use super::{orders, outsider};
 
 const VOLUMES: [&str; 3] = ["shop_pgdata", "shop_uploads", "shop_static"];
 /// An image that every host has, for one-off containers.
-const TOOLS: &str = "python:3.11";
+pub(super) const TOOLS: &str = "python:3.11";
 /// Limit: the images reach a new standby one at a time, and a critical alert begins if that takes a minute.
 const LATE_IMAGES: &str = "VolumeProblem *volume shop_*image*";
 
@@ -52,46 +52,6 @@ pub(super) fn rollback(tour: &mut Tour<'_>) -> Result<Expected> {
         outage: Duration::from_secs(40),
         ..Expected::default()
     })
-}
-
-/// Docker's cleanups, on the cluster and on a host, spare the `./data` of a project that has no containers.
-pub(super) fn cleanups(tour: &mut Tour<'_>) -> Result<Expected> {
-    const RUN: &str = "compose -f notes.yaml run --rm -T app";
-    std::fs::create_dir(tour.checkout.dir().join("data"))?;
-    let service = format!("{{image: '{TOOLS}', network_mode: none, volumes: ['./data:/data']}}");
-    let file = format!("name: notes\nservices: {{app: {service}}}\n");
-    tour.checkout.write("notes.yaml", &file)?;
-    tour.docker(&format!("{RUN} sh -c 'echo kept >/data/note'"))?;
-    tour.docker("compose -f notes.yaml down -v")?;
-
-    let volume = tour.docker("volume ls -qf name=flotilla-data")?;
-    tour.docker("volume prune -af")?;
-    let removal = tour.docker(&format!("volume rm -f {volume}"));
-    let refusal = removal.err().context("the volume was removed")?.to_string();
-    ensure!(refusal.contains("flotilla files rm"), "{refusal}");
-    let mut hosts = tour.cluster.lab.hosts().iter();
-    let host = hosts.find(|it| it.docker(&["volume", "inspect", &volume]).is_ok());
-    let host = host.context("no host has the volume")?;
-    let filter = format!("volume={volume}");
-    wait::until_true(
-        "a container that holds the data",
-        protection::TIMEOUT,
-        || Ok(!host.docker(&["ps", "-q", "--filter", &filter])?.is_empty()),
-    )?;
-    host.docker(&[
-        "container",
-        "prune",
-        "-f",
-        "--filter",
-        "label!=com.docker.compose.project",
-    ])?;
-    host.docker(&["volume", "prune", "-af"])?;
-
-    let note = tour.docker(&format!("{RUN} cat /data/note"))?;
-    ensure!(note == "kept", "{note}");
-    tour.docker("compose -f notes.yaml down")?;
-    tour.flotilla("files rm -p notes")?;
-    Ok(Expected::default())
 }
 
 pub(super) fn standby_copies(tour: &mut Tour<'_>) -> Result<Expected> {
