@@ -84,6 +84,17 @@ impl Workload for Agents {
                     world.steps.faults.count(Effect::UpgradedAgent);
                 }
             }
+            if let [only] = &world.hosts[..] {
+                let mut agents = only
+                    .engine
+                    .containers()
+                    .into_iter()
+                    .filter_map(|it| it.agent);
+                require(
+                    agents.all(|it| it.kind != Kind::Tunnel),
+                    "a single host has a tunnel",
+                )?;
+            }
             check_keys(&hosts_with_tunnels(world)).map(drop)
         })
     }
@@ -143,8 +154,11 @@ impl Workload for KeyRotation {
     }
 }
 
-/// Returns the hosts that run the switch of an encrypted network.
+/// Returns the hosts that run the switch of an encrypted network. A single host has no peer, and so no tunnel.
 fn hosts_with_tunnels(world: &World) -> Vec<Arc<Host>> {
+    if world.hosts.len() == 1 {
+        return Vec::new();
+    }
     let has_encrypted_switch = |host: &&Arc<Host>| {
         let containers = host.engine.containers().into_iter();
         let mut switches = containers.filter_map(|container| container.configuration);
