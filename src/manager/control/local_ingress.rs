@@ -21,6 +21,14 @@ pub trait LocalIngress: Debug + Send + Sync {
     /// Returns true if the ingress routes to a container or has connections to it.
     fn is_using(&self, container: ContainerId) -> bool;
 
+    /// Returns true if a container accepts a connection through its node's relay. It may wait for ever.
+    fn reaches_by_relay(
+        &self,
+        node: NodeId,
+        container: ContainerId,
+        port: u16,
+    ) -> BoxFuture<'_, bool>;
+
     /// Stops listening on ports that a node's engine is about to bind, if that node is this machine.
     fn release_ports<'a>(&'a self, node: NodeId, ports: &'a [PortClaim]) -> BoxFuture<'a, ()>;
 }

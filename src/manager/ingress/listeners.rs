@@ -61,6 +61,21 @@ impl LocalIngress for Listeners {
         self.balancer.is_in_use(ShortId::of(container.as_bytes()))
     }
 
+    fn reaches_by_relay(
+        &self,
+        node: NodeId,
+        container: ContainerId,
+        port: u16,
+    ) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let relay = self.balancer.relay();
+            let container = ShortId::of(container.as_bytes());
+            relay
+                .is_accepted_by(&node.to_string(), container, port)
+                .await
+        })
+    }
+
     fn release_ports<'a>(&'a self, node: NodeId, ports: &'a [PortClaim]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Some(host) = self.core.fleet().host(&node) else {

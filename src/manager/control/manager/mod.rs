@@ -84,7 +84,7 @@ impl Manager {
         ingress: &Arc<dyn LocalIngress>,
         state_source: Option<StateSource>,
     ) -> Arc<Self> {
-        let nodes = Nodes::new(&core);
+        let nodes = Nodes::new(&core, ingress);
         let images = Images::new(&core);
         let history = History::new(&core, &images);
         let disks = Disks::new(&core, &images, &history);

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -321,8 +322,10 @@ impl Nodes {
     ) -> Option<RequestId> {
         for port in ports {
             let attempt = |_| async {
-                let probe_host = self.core.fleet.probe_host_port(host, port).await;
-                (probe_host != HostProbe::Silent).then_some(probe_host)
+                match self.core.fleet.probe_host_port(host, port).await {
+                    HostProbe::Silent => self.probe_by_relay(host, container, port).await,
+                    replied => Some(replied),
+                }
             };
             if first_reply(THOROUGH_CHECK, ATTEMPT_INTERVAL, attempt).await
                 == Some(HostProbe::Accepted)
@@ -331,6 +334,19 @@ impl Nodes {
             }
         }
         None
+    }
+
+    /// With encryption, a backend listens on its node's loopback address, which only the relay reaches.
+    async fn probe_by_relay(
+        &self,
+        host: &Host,
+        request: RequestId,
+        (address, port): CheckedPort,
+    ) -> Option<HostProbe> {
+        address.filter(IpAddr::is_loopback)?;
+        let container = self.core.cluster().placement(request)?.container?;
+        let accepts = self.ingress.reaches_by_relay(host.info.id, container, port);
+        accepts.await.then_some(HostProbe::Accepted)
     }
 }
 

@@ -20,12 +20,13 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_model::NodeId;
 
-use crate::Core;
+use crate::{Core, LocalIngress};
 
 /// Adds, updates, monitors and removes nodes.
 #[derive(Debug)]
 pub struct Nodes {
     core: Arc<Core>,
+    ingress: Arc<dyn LocalIngress>,
     /// The last observed state of containers on lost nodes.
     last_seen: lost_containers::LastSeen,
     /// The nodes that were unreachable after a cold boot.
@@ -39,9 +40,10 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub(crate) fn new(core: &Arc<Core>) -> Arc<Self> {
+    pub(crate) fn new(core: &Arc<Core>, ingress: &Arc<dyn LocalIngress>) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
+            ingress: Arc::clone(ingress),
             last_seen: lost_containers::LastSeen::default(),
             missing_after_cold_boot: OnceLock::default(),
             peer_queries: tokio::sync::Semaphore::new(reachability::MAX_CONCURRENT_QUERIES),

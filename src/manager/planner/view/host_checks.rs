@@ -2,7 +2,7 @@
 //! peers.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use flotilla_model::{ContainerId, NodeId, Placement, PortOrigin, Protocol, RequestId};
 
@@ -53,10 +53,10 @@ fn tcp_ports(view: &View<'_>, placement: &Placement) -> Vec<CheckedPort> {
     let ports = claims.map(|claim| &claim.port).chain(published);
     let ports = ports.map(|port| (port.protocol, port.address, port.number));
     let ingress = seen.into_iter().flat_map(|seen| seen.ingress.iter());
-    let ingress = ingress
-        .flat_map(|ports| ports.iter())
-        .filter(|port| !port.is_private);
-    let ingress = ingress.map(|port| (port.protocol, None, port.on_node));
+    let ingress = ingress.flat_map(|ports| ports.iter()).map(|port| {
+        let address = port.is_private.then_some(Ipv4Addr::LOCALHOST.into());
+        (port.protocol, address, port.on_node)
+    });
     let ports: BTreeSet<_> = ports
         .chain(ingress)
         .filter(|(protocol, _, _)| *protocol == Protocol::Tcp)

@@ -33,7 +33,7 @@ use tokio::sync::{oneshot, watch};
 use self::links::Peer;
 use self::wire::Message;
 use crate::lock;
-use crate::protocol::{Node, Port, PortId, RELAY_PORT};
+use crate::protocol::{Node, Port, PortId, RELAY_PORT, ShortId};
 use crate::runtime::{Task, poll_until, watched};
 use flotilla_agent::identity::Identity;
 
@@ -166,6 +166,17 @@ impl Relay {
         let mut nodes: BTreeSet<_> = lock(&self.peers).keys().cloned().collect();
         nodes.retain(|node| self.reaches(node));
         nodes
+    }
+
+    /// Returns true if a container accepts a TCP connection at a port on its node's loopback address. The caller needs a timeout.
+    pub async fn is_accepted_by(&self, node: &str, container: ShortId, port: u16) -> bool {
+        let to = Destination {
+            node: node.to_owned(),
+            container,
+            is_public: false,
+            port: PortId::tcp(port),
+        };
+        self.connect(to).await.is_ok()
     }
 
     /// Connects to a task.
