@@ -85,6 +85,8 @@ pub(super) fn across_leaders(lab: &Lab) -> Result<()> {
         .ok()?;
     let mut first = begin(&managers.unix(others[0]), "first", 300)?;
     until_waiting(&managers.unix(leader), 1)?;
+    // A new leader knows the age of a create only to within the time that the request takes to reach it.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     let mut second = begin(&managers.unix(others[1]), "second", 300)?;
     until_waiting(&managers.unix(leader), 2)?;
     managers.kill(leader)?;
