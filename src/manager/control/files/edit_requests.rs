@@ -56,6 +56,7 @@ impl Files {
         self.expect_uploads(missing, team)?;
         for mount in &plan.mounts {
             if let Some(version) = mount.version
+                && mount.unedited.is_none()
                 && (mount.is_written
                     || (handling == LocalEdits::Push
                         && mount.pushes_edits

@@ -140,6 +140,10 @@ impl Files {
                 .container
                 .and_then(|id| self.core.fleet.inventory.get(&id));
             let label = seen.as_ref().and_then(|it| it.label(labels::LOCAL_EDITS));
+            let is_created = seen
+                .as_ref()
+                .is_some_and(|it| it.state == RunState::Created);
+            let follows_create = mode == PushMode::Whole && is_created;
             let mode = match edits::handling(label.as_deref()) {
                 LocalEdits::Push => PushMode::Partial,
                 LocalEdits::Apply | LocalEdits::Ignore => mode,
@@ -180,7 +184,8 @@ impl Files {
                 let is_in_place = mode != PushMode::Partial
                     && !mount.is_written
                     && complete.is_some_and(|(_, has)| has == Some(version.id));
-                (!is_in_place).then_some((mount, version))
+                let has_no_edits = follows_create && mount.unedited.is_some();
+                (!is_in_place && !has_no_edits).then_some((mount, version))
             }));
             self.apply(&edited, mode).await
         })
