@@ -195,6 +195,7 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         alerter: Some(alerter),
         graphs: Some(graphs),
     });
+    let shutdown = wait_for_shutdown(&managers)?;
     if let Some((team, (dashboard, listener))) = team.zip(dashboard_listener) {
         tracing::info!(address = %dashboard.address, "serving the dashboard");
         tasks.spawn_until_stopped(
@@ -219,7 +220,7 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
             flotilla_proxy::serve_nodes(socket, Arc::clone(&proxy)),
         );
     }
-    let outcome = wait_for_shutdown(&managers).await;
+    let outcome = shutdown.await;
     crate::systemd::notify_stopping(config.drain);
     let step_down = async {
         if !manager.core.is_alone()
@@ -313,14 +314,19 @@ async fn open(dir: DataDir) -> Result<Data, Error> {
     Ok(opened?)
 }
 
-async fn wait_for_shutdown(managers: &Managers) -> Result<(), Error> {
+/// Installs the signal handlers at once, and returns the wait for a signal or for the end of the store.
+fn wait_for_shutdown(
+    managers: &Managers,
+) -> Result<impl Future<Output = Result<(), Error>>, Error> {
     let mut terminate = signal(SignalKind::terminate()).map_err(Error::Signal)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::Signal)?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
-        reason = managers.ended() => Err(reason.into()),
-    }
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => Ok(()),
+            _ = interrupt.recv() => Ok(()),
+            reason = managers.ended() => Err(reason.into()),
+        }
+    })
 }
 
 /// Returns the configured engines.
