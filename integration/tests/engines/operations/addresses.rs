@@ -77,6 +77,8 @@ pub(super) fn reused(lab: &Lab) -> Result<()> {
         lab.host(1).docker(&["inspect", "-f", format, &task])
     };
     let before = address_of("web")?;
+    // Otherwise the second host may get a new tunnel, whose key the first one cannot learn while it hangs.
+    cluster.ok("run -d --name idle --network ov -e constraint:node==host2 busybox sleep 600")?;
     lab.host(0).hang()?;
     mentions("is down", || Ok(cluster.run("info")?.stderr))?;
     ensure!(page()?.trim() == "here");

@@ -125,7 +125,7 @@ pub(crate) fn added_again(lab: &Lab) -> Result<()> {
     };
     has_logged("start")?;
     cluster.flotilla(&format!("node rm --force {name}"))?.ok()?;
-    wait_for_task_error(&cluster, "db", "no node fits")?;
+    wait_for_task_error(&cluster, "db", "is lost")?;
     cluster
         .flotilla(&format!("node add {}", host.tcp()))?
         .ok()?;
