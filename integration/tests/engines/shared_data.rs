@@ -142,6 +142,13 @@ fn adopted(lab: &Lab) -> Result<()> {
         .flotilla(&format!("node add {}", host.tcp()))?
         .ok()?;
     cluster.wait_until_ready(1)?;
+    wait::until_true("the data to be found", Duration::from_secs(30), || {
+        Ok(cluster
+            .flotilla("volume ls")?
+            .ok()?
+            .lines()
+            .all(|it| !it.contains("is lost")))
+    })?;
     edit("second")?;
     project.ok("up -d")?;
     for service in ["a", "b"] {

@@ -40,6 +40,10 @@ impl Files {
                 let placement = container
                     .request
                     .and_then(|request| cluster.placement(request));
+                // Its node has just returned, and it has yet to be adopted.
+                if container.has_files && container.request.is_some() && placement.is_none() {
+                    stale.insert(container.id);
+                }
                 // The container may just have been removed.
                 if let Some(placement) =
                     placement.filter(|it| it.if_lost.has_files || container.has_files)
