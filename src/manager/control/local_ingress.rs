@@ -21,7 +21,7 @@ pub trait LocalIngress: Debug + Send + Sync {
     /// Returns true if the ingress routes to a container or has connections to it.
     fn is_using(&self, container: ContainerId) -> bool;
 
-    /// Returns true if a container accepts a connection through its node's relay. It may wait for ever.
+    /// Returns true if a container accepts a connection through its node's relay. The caller must set a timeout.
     fn reaches_by_relay(
         &self,
         node: NodeId,

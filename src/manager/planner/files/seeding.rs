@@ -96,7 +96,7 @@ impl Update {
         wanted.entries().iter().filter(is_written).collect()
     }
 
-    /// Changes content that no container has written to. Unless `is_running`, removing a file is fastest by writing all anew.
+    /// Changes content that no container has written to. If a file was removed and no container runs, all content is rewritten.
     pub fn of_unwritten(
         present: Manifest,
         wanted: &Manifest,
