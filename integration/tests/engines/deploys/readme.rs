@@ -111,6 +111,13 @@ pub(super) fn example(lab: &Lab) -> Result<()> {
     for container in ["shop-web-1", "shop-db-1"] {
         protection::wait_for_copy(&cluster.manager.unix(), "shop_data")?;
         let host = lab.host_named(&cluster.node_of(container)?)?;
+        // Images get their second copy in the background, also after a rollback.
+        wait::until_true("a second copy of each image", TIMEOUT, || {
+            let plan = cluster.flotilla(&format!("plan --lose {}", host.name()))?;
+            let is_safe = !plan.stdout.is_empty() && !plan.stdout.contains("its image");
+            ensure!(is_safe, "{plan:?}");
+            Ok(true)
+        })?;
         host.power_off()?;
         all_serve("v1: v1 v2 bad\n").with_context(|| format!("without the host of {container}"))?;
         host.power_on()?;
