@@ -100,7 +100,13 @@ fn compare(store: &Store, volume: &str, is_wanted: &dyn Fn() -> bool) -> Result<
         None if held.generation.health.suspicions != suspicions => {
             return Err(Error::ChangedDuringScrub);
         }
-        None => return held.record(|_| Health::intact(began)),
+        // Another scrub in progress would take a change of the count for a new suspicion.
+        None => {
+            return held.record(|_| Health {
+                suspicions,
+                ..Health::intact(began)
+            });
+        }
         Some(path) if faults.len() == 1 => format!("{path} differs"),
         Some(path) => format!("{path} and {} other files differ", faults.len() - 1),
     };

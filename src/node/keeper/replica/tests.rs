@@ -195,6 +195,28 @@ fn a_scrub_does_not_clear_the_damage_that_another_one_has_just_found() {
 }
 
 #[test]
+fn two_scrubs_of_a_repaired_copy_both_pass() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    fs::write(fixture.volume.join("a"), "content").unwrap();
+    let store = open(&standby);
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+    fs::write(standby.join("copies/data/tree/a"), "damaged").unwrap();
+    scrub(&store, "data", &|| true).unwrap_err();
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+    let has_overlapped = Cell::new(false);
+    let is_wanted = || {
+        if !has_overlapped.replace(true) {
+            scrub(&store, "data", &|| true).unwrap();
+        }
+        true
+    };
+    scrub(&store, "data", &is_wanted).unwrap();
+    assert!(has_overlapped.get());
+    assert_eq!(damage_of(&store), None);
+}
+
+#[test]
 fn a_copy_is_unapplied_from_the_start_of_a_commit() {
     let mut fixture = Fixture::new();
     let standby = fixture.directory.path().join("standby");
