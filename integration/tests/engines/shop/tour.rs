@@ -150,6 +150,10 @@ impl<'a> Tour<'a> {
             let rows = orders::list(&shop)?;
             orders::ensure_processed(&rows, &requests)?;
             Ok(Some(rows))
+        });
+        let rows = rows.with_context(|| {
+            let logs = self.docker("compose logs -t --tail 5 worker scheduler");
+            logs.unwrap_or_else(|error| error.to_string())
         })?;
         let lost = (self.orders).audit(&shop, &rows, &requests, expected.loss.as_ref())?;
         let is_newest = |row: &&orders::Row| newest.iter().any(|it| it.customer == row.customer);

@@ -39,8 +39,7 @@ def write_report() -> None:
 
 def requeue_orders() -> None:
     """Redis loses its latest jobs in a crash, so the database decides what is left to do."""
-    if not jobs.queue.is_empty():
-        return
+    queued = [job.args[0] for job in jobs.queue.jobs]
     overdue = Order.objects.filter(state=Order.State.RECEIVED, taken_at__lt=timezone.now() - INTERVAL)
-    for order_id in overdue.values_list("id", flat=True):
-        jobs.queue.enqueue(jobs.process, order_id)
+    for order_id in overdue.exclude(id__in=queued).values_list("id", flat=True):
+        jobs.queue.enqueue(jobs.process, order_id, at_front=True)
