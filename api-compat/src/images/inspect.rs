@@ -3,6 +3,7 @@
 //! **Invariant**: a malformed response yields empty values, never an error.
 
 use jiff::Timestamp;
+use serde_json::{Value, json};
 
 use crate::json::view::View;
 
@@ -33,9 +34,49 @@ pub fn sole_platform(inspected: &[u8]) -> Option<(String, String)> {
     is_known.then(|| (os.into_owned(), arch.into_owned()))
 }
 
+/// Returns true if two engines describe the same image, whatever their kinds of image stores. Engines differ in the empty values
+/// that they print.
+pub fn is_same_image(one: &[u8], other: &[u8]) -> bool {
+    const CONFIG: &str =
+        "User ExposedPorts Env Entrypoint Cmd Volumes WorkingDir Labels StopSignal Healthcheck";
+    let contents = |inspected: &[u8]| {
+        let root: Value = serde_json::from_slice(inspected).ok()?;
+        let layers = root["RootFS"]["Layers"].as_array()?.clone();
+        let config = CONFIG.split(' ').map(|key| {
+            let empty = [json!(null), json!(""), json!([]), json!({})];
+            Some(root["Config"][key].clone()).filter(|value| !empty.contains(value))
+        });
+        Some((layers, created(inspected), Vec::from_iter(config)))
+    };
+    contents(one).is_some_and(|one| Some(one) == contents(other))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_image_is_known_by_its_layers_and_its_configuration() {
+        let image = |layer: &str, config: Value| {
+            json!({"RootFS": {"Layers": [layer]}, "Config": config}).to_string()
+        };
+        let one = image(
+            "a",
+            json!({"Cmd": ["sh"], "User": "", "Hostname": "builder"}),
+        );
+        for (other, is_same) in [
+            (image("a", json!({"Cmd": ["sh"], "Labels": {}})), true),
+            (image("b", json!({"Cmd": ["sh"]})), false),
+            (image("a", json!({"Cmd": ["ash"]})), false),
+        ] {
+            assert_eq!(
+                is_same_image(one.as_bytes(), other.as_bytes()),
+                is_same,
+                "{other}"
+            );
+        }
+        assert!(!is_same_image(b"{}", b"{}"));
+    }
 
     const BUILT: &str = r#"{"Id":"sha256:aa","Created":"1970-01-01T00:00:07.000000005Z","Os":"linux",
         "Architecture":"arm64"}"#;

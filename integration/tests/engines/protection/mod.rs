@@ -106,6 +106,10 @@ pub(crate) fn suite() -> Suite {
             recovery::old_backup,
         ),
         cluster_case(
+            "restored_managers_find_an_images_other_id",
+            recovery::later_image_id,
+        ),
+        cluster_case(
             "the_manual_recovers_from_a_total_loss",
             recovery::total_loss,
         ),

@@ -159,6 +159,30 @@ pub(crate) fn old_backup(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     wait_for_starts(cluster, 3)
 }
 
+/// The backup has the tag, but not the ID that its image got later in the other kind of image store, which host2 has.
+pub(crate) fn later_image_id(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    cluster.ok("volume create --label com.flotilla.replica=1s host2/data")?;
+    let host = lab.host(0);
+    host.docker(&["run", "--name=base", "busybox", "touch", "/app"])?;
+    host.docker(&["commit", "base", "base"])?;
+    cluster.ok("tag base app")?;
+    cluster
+        .flotilla(&format!("backup {}", backup.display()))?
+        .ok()?;
+    cluster.ok("run -d --restart always --stop-signal KILL -v data:/v app sleep 1000")?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    cluster.manager.kill()?;
+    restore_state(cluster, &backup, 3)?;
+    // The restored managers adopt the container first.
+    wait::until_true("the container's placement", TIMEOUT, || {
+        Ok(cluster.ok("ps -q --filter volume=data")?.lines().count() == 1)
+    })?;
+    wait_for_copy(&cluster.manager.unix(), "data")?;
+    cluster.flotilla("volume move data host1")?.ok().map(drop)
+}
+
 /// The volume may have been moved to another node after the managers' backup. Then that node is removed and replaced.
 pub(crate) fn choice(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let directory = tempfile::tempdir()?;

@@ -17,7 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::images::inspect::sole_platform;
+use api_compat::images::inspect::{is_same_image, sole_platform};
 use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
 use flotilla_engine::{EngineReply, Host, ListKind};
@@ -140,6 +140,30 @@ impl Images {
                 };
                 self.commit_tag(noted, caller).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Records `id` with a tag if it is the tag's image in the kind of store that `host` has. A restore loses such IDs, and a
+    /// second transfer may give the image yet another one.
+    pub(crate) async fn recognise(&self, tag: &str, host: &Host, id: &str) -> Result<(), Error> {
+        let known = self.tag_before(tag).and_then(|_| self.find(tag));
+        let Some(image) = known.filter(|image| image.ids.iter().all(|it| it != id)) else {
+            return Ok(());
+        };
+        let holders = self.core.fleet.hosts_of(&image.holders);
+        if !holders.iter().any(|holder| differ(holder, host)) {
+            return Ok(());
+        }
+        let own = host
+            .within(INSPECT_TIMEOUT, host.inspect_image(&id))
+            .await?;
+        let named = self.inspect_image(&image).await;
+        if named.is_some_and(|named| is_same_image(&named.body, &own.body)) {
+            let caller = self.core.as_caller();
+            self.point_tag(tag, &image.id, &caller).await?;
+            let ids = [image.id.clone(), id.to_owned()];
+            self.add_alternate_ids(tag, &ids, &caller).await?;
         }
         Ok(())
     }

@@ -228,6 +228,10 @@ impl Rescheduler {
         let Some((name, id)) = seen.and_then(|seen| seen.image()) else {
             return Ok(());
         };
+        if let Ok(own) = self.host_of(placement.node) {
+            self.core
+                .log_failure(self.images.recognise(&name, &own, &id).await);
+        }
         let named = self.images.find(&name);
         let is_same = named.is_some_and(|image| image.id == id || image.ids.contains(&id));
         let image = if is_same { &name } else { &id };
