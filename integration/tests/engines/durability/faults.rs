@@ -267,19 +267,22 @@ fn move_to_damaged_copy(scene: &mut Scene<'_>, target: Target) -> Result<()> {
     let standby = scene.cluster.lab.host(target.standby);
     let name = target.database().name;
     // A move refuses to replace the superseded volume of an earlier failover.
-    if standby
-        .docker(&["volume", "ls", "-q"])?
-        .lines()
-        .any(|it| it == name)
-    {
+    let on_standby = format!("{}/{name}", standby.name());
+    let inspect = format!("volume inspect {on_standby}");
+    if scene.cluster.client().docker(&inspect).is_ok() {
         // The original of that failover keeps the volume if it has files of its own.
         let originals =
             format!("ps -aq --filter label=com.flotilla.superseded --filter volume={name}");
         for original in (scene.cluster.client()).docker(&originals)?.lines() {
             (scene.cluster.client()).docker(&format!("rm {original}"))?;
         }
-        (scene.cluster.client()).docker(&format!("volume rm {}/{name}", standby.name()))?;
+        (scene.cluster.client()).docker(&format!("volume rm {on_standby}"))?;
     }
+    // The source of an earlier move stays for a minute, and is then removed without a command.
+    wait::until_true("the removal of the earlier copy", TIMEOUT, || {
+        let volumes = standby.docker(&["volume", "ls", "-q"])?;
+        Ok(volumes.lines().all(|it| it != name))
+    })?;
     damage(standby, "copies", target.database())?;
     let workload = &scene.workloads[target.database];
     let max_loss = workload.state().ledger.max_loss.take();
