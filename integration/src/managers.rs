@@ -6,6 +6,7 @@
 //! **Invariant**: network faults do not outlive their test case. A [`Cut`] heals when it is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -144,6 +145,26 @@ impl<'lab> Managers<'lab> {
         self.dockers[index] = manager.docker()?;
         self.all[index] = manager;
         Ok(())
+    }
+
+    /// Kills all managers, restores the first from a backup, and has new ones join it.
+    pub fn restore(&mut self, backup: &Path) -> Result<()> {
+        self.kill_all()?;
+        for index in 0..self.count() {
+            let mut manager = self.prepared(index)?;
+            if index == 0 {
+                let data = manager.data();
+                let line = format!("restore {} --data {}", backup.display(), data.display());
+                self.flotilla(0, &line)?.ok()?;
+            }
+            manager.start_again()?;
+            self.dockers[index] = manager.docker()?;
+            self.all[index] = manager;
+            if index == 0 {
+                self.flotilla(0, "manager confirm-restore --yes")?.ok()?;
+            }
+        }
+        self.until_settled()
     }
 
     /// Returns the number of managers.

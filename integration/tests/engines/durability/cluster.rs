@@ -1,7 +1,7 @@
 //! Three hosts with a manager each, all on disks that lose unsynced writes, and their command-line clients.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use integration::client::{Docker, Output};
@@ -113,6 +113,11 @@ impl<'lab> Cluster<'lab> {
             }
         })?;
         self.managers.start_all()
+    }
+
+    /// Replaces all managers with those from a backup. Their power cannot be cut afterwards.
+    pub(crate) fn restore_managers(&mut self, backup: &Path) -> Result<()> {
+        self.managers.restore(backup)
     }
 
     /// Drops the responses of the manager `from` to requests of `to`, until the result is dropped.

@@ -164,3 +164,25 @@ pub(super) fn only_writer(tour: &mut Tour<'_>) -> Result<Expected> {
     compose(tour, "down -v")?;
     Ok(Expected::default())
 }
+
+/// Two containers get different GPUs, and none gets a node of another platform. The hosts have no driver, so nothing starts.
+pub(super) fn own_devices(tour: &mut Tour<'_>) -> Result<Expected> {
+    let host = tour.cluster.lab.host(0);
+    let update = format!("node update {}", host.name());
+    tour.flotilla(&format!("{update} --label-add com.flotilla.resource.gpu=2"))?;
+    let devices = |name: &str| {
+        tour.docker(&format!("create --name {name} --gpus 1 {TOOLS}"))?;
+        let format = "{{(index .HostConfig.DeviceRequests 0).DeviceIDs}}";
+        host.docker(&["inspect", "-f", format, name])
+    };
+    let both = [devices("first")?, devices("second")?];
+    ensure!(both == ["[0]", "[1]"], "{both:?}");
+    ensure!(devices("third").is_err(), "a GPU is shared");
+    let foreign = tour.docker(&format!(
+        "create --pull never --platform linux/s390x {TOOLS}"
+    ));
+    ensure!(foreign.is_err(), "the platform was dropped");
+    tour.docker("rm first second")?;
+    tour.flotilla(&format!("{update} --label-rm com.flotilla.resource.gpu"))?;
+    Ok(Expected::default())
+}

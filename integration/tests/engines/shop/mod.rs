@@ -37,6 +37,7 @@ const WHOLE: &[Step] = &[
     ("bound files", data_steps::bound_files),
     ("kept data", data_steps::kept_data),
     ("only writer", data_steps::only_writer),
+    ("own devices", data_steps::own_devices),
     ("standby copies", steps::standby_copies),
     ("outsider", steps::outsider),
     ("power cut", steps::power_cut),
@@ -46,6 +47,7 @@ const WHOLE: &[Step] = &[
     ("backup", steps::backup),
     ("restore", steps::restore),
     ("damaged snapshot", steps::damaged_snapshot),
+    ("restored managers", steps::restored_managers),
     ("quiet minute", steps::quiet_minute),
 ];
 

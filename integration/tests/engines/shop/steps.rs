@@ -273,6 +273,26 @@ pub(super) fn damaged_snapshot(tour: &mut Tour<'_>) -> Result<Expected> {
     })
 }
 
+/// All managers are lost, and their backup is older than the release. That release stays, also when its containers are recreated.
+pub(super) fn restored_managers(tour: &mut Tour<'_>) -> Result<Expected> {
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    let root = tour.cluster.client_of(0).0;
+    let line = format!("backup {}", backup.display());
+    root.flotilla_in(directory.path(), &line)?.ok()?;
+    new_release(tour)?;
+    tour.cluster.restore_managers(&backup)?;
+    wait_for_copies(tour)?;
+    tour.docker("compose up -d --force-recreate --no-deps worker")?;
+    Ok(Expected {
+        release: Some(tour.checkout.release()),
+        // The deploy, and the time without managers, which forward the shop's port.
+        outage: Duration::from_secs(120),
+        passing_alerts: vec![LATE_IMAGES.to_owned()],
+        ..Expected::default()
+    })
+}
+
 /// Most alerts begin after a condition has lasted for a minute, so an earlier step may still cause one.
 pub(super) fn quiet_minute(_: &mut Tour<'_>) -> Result<Expected> {
     thread::sleep(Duration::from_secs(65));
