@@ -65,7 +65,7 @@ pub(crate) fn retry_unless_final(
 pub(crate) async fn with_output(host: &Host, container: ContainerId, reason: String) -> String {
     const LOG_LINES: usize = 20;
     /// A rollback does not depend on them.
-    const READ_TIMEOUT: Duration = Duration::from_secs(3);
+    const READ_TIMEOUT: Duration = Duration::from_secs(10);
     let (inspect, log) = tokio::join!(
         host.within(READ_TIMEOUT, host.inspect_container(&container)),
         host.within(READ_TIMEOUT, host.container_log(&container, LOG_LINES)),
