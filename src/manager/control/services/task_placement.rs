@@ -20,7 +20,9 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{BlobId, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
 use flotilla_planner::access::redaction::redact_error;
 use flotilla_planner::reconcile::failed_task;
-use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting, placement_delay};
+use flotilla_planner::scheduler::{
+    Obstacle, Refusal, ScaleUpSimulation, Unplaceable, Waiting, placement_delay,
+};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command};
 use futures_util::StreamExt as _;
@@ -48,7 +50,7 @@ pub(crate) type Reasons =
 enum PlacementOutcome {
     /// The task has a node, or no longer needs one.
     Placed,
-    /// No node has capacity for it.
+    /// No node has capacity for it, but its predecessor would make room if it has one.
     NoCapacity,
     /// The attempt failed.
     Later,
@@ -141,19 +143,26 @@ impl Services {
                     let volumes = Vec::from_iter(mounts.map(|it| it.source.as_str()));
                     self.volumes.free_names(term, &volumes).await;
                 }
-                match error {
-                    Error::Unplaceable(Unplaceable::NoNode(why))
-                        if why.is_for_other_containers() =>
-                    {
-                        PlacementOutcome::NoCapacity
-                    }
-                    Error::Refused(flotilla_state::Refusal::OverQuota { .. }) => {
-                        PlacementOutcome::NoCapacity
-                    }
-                    _ => PlacementOutcome::Later,
+                let lacks_capacity = match error {
+                    Error::Unplaceable(Unplaceable::NoNode(why)) => why.is_for_other_containers(),
+                    error => matches!(
+                        error,
+                        Error::Refused(flotilla_state::Refusal::OverQuota { .. })
+                    ),
+                };
+                match lacks_capacity && self.is_worth_evicting(term, &waiting) {
+                    true => PlacementOutcome::NoCapacity,
+                    false => PlacementOutcome::Later,
                 }
             }
         }
+    }
+
+    /// Returns false if stopping a task's predecessor would not make room for it.
+    fn is_worth_evicting(&self, term: &Term, waiting: &Waiting) -> bool {
+        let image = self.image_for_task(&waiting.spec.task.container.image);
+        let mut simulation = ScaleUpSimulation::new(term.log.expected(), self.core.as_caller());
+        (self.core).view(|view| simulation.is_worth_evicting(view, waiting, image.as_deref()))
     }
 
     async fn assign(

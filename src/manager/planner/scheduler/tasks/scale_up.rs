@@ -123,22 +123,42 @@ impl ScaleUpSimulation {
             .into_iter()
             .chain(current.into_iter().skip(wanted.unwrap_or(usize::MAX)))
         {
-            let steps = vec![TaskStep::Want {
-                task: task.id,
-                desired: TaskState::Shutdown,
-            }];
-            let stop = Command::StepTasks {
-                service: id,
-                tasks_created: 0,
-                steps,
-            };
-            for command in [stop]
-                .into_iter()
-                .chain(task.request.map(|request| Command::Remove { request }))
-            {
-                if let Ok(next) = self.applied(&self.cluster, command) {
-                    self.cluster = next;
-                }
+            self.stop(task);
+        }
+    }
+
+    /// Returns false if a task has predecessors in its slot, and would find no node even without them.
+    pub fn is_worth_evicting(
+        &mut self,
+        view: &View<'_>,
+        waiting: &Waiting,
+        image: Option<&Image>,
+    ) -> bool {
+        let before = Arc::clone(&self.cluster);
+        let own = &waiting.task;
+        let others = before
+            .tasks_of(own.service)
+            .filter(|it| it.id != own.id && !it.has_ended());
+        let former = Vec::from_iter(others.filter(|it| it.slot == own.slot));
+        former.iter().for_each(|task| self.stop(task));
+        let cluster = Arc::clone(&self.cluster);
+        former.is_empty() || self.with_place(view, &cluster, waiting, image).is_ok()
+    }
+
+    fn stop(&mut self, task: &Task) {
+        let steps = vec![TaskStep::Want {
+            task: task.id,
+            desired: TaskState::Shutdown,
+        }];
+        let stop = Command::StepTasks {
+            service: task.service,
+            tasks_created: 0,
+            steps,
+        };
+        let removal = task.request.map(|request| Command::Remove { request });
+        for command in [stop].into_iter().chain(removal) {
+            if let Ok(next) = self.applied(&self.cluster, command) {
+                self.cluster = next;
             }
         }
     }
