@@ -1,11 +1,14 @@
 //! Deploys three replicas with Compose under steady load. A fifth of the releases are broken, and a tenth of the clients are
 //! killed. No request may fail, and each deploy must leave one whole version. `DEPLOYS` sets their number.
+//!
+//! Before that, it times the updates of projects with several services, beside the same on one engine.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::bench::{self, Table};
+use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::deploys::{Shop, under_load};
 use integration::lab::{Host, Lab};
@@ -21,6 +24,13 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let cluster = Cluster::of(&lab.endpoints()[..3], &[])?;
+    table.part(
+        "`up -d --wait` of a new release",
+        ["first", "one engine", "cluster"],
+    );
+    for services in [1, 8, 50] {
+        update(table, cluster.docker(), lab.host(3), services)?;
+    }
     let shop = Shop::new(
         cluster.docker(),
         REPLICAS,
@@ -119,4 +129,36 @@ fn unchanged(table: &mut Table, shop: &Shop, single: &Host) -> Result<()> {
         MAX_OVERHEAD,
     );
     alone.run("v0", "down")?.ok().map(drop)
+}
+
+/// Times one update of services that are ready at once, and whose health is checked every 10 seconds.
+fn update(table: &mut Table, cluster: &Docker, single: &Host, services: usize) -> Result<()> {
+    let replicas = if services > 8 { 1 } else { 2 };
+    let service = |number| {
+        format!(
+            "s{number}: {{image: busybox, command: sleep 3600, stop_signal: SIGKILL, scale: {replicas}, environment: [VERSION], \
+             healthcheck: {{test: 'true', interval: 10s}}, labels: {{com.flotilla.update: start-first}}}}"
+        )
+    };
+    let all = Vec::from_iter((0..services).map(service)).join(", ");
+    let times = |docker: &Docker| {
+        let shop = Shop::new(docker, replicas, "services: {}")?;
+        shop.write("compose.yaml", &format!("services: {{{all}}}"))?;
+        let up = |version| {
+            let output = shop.run(version, "up -d --wait")?;
+            ensure!(output.code == 0, "{output:?}");
+            Ok(bench::time(output.took.as_secs_f64()))
+        };
+        let times = [up("v1")?, up("v2")?];
+        shop.run("v2", "down")?.ok().map(|_| times)
+    };
+    let [_, alone] = times(single.client())?;
+    let [first, clustered] = times(cluster)?;
+    table.row(
+        &format!("{services} × {replicas} containers"),
+        &first,
+        &alone,
+        &clustered,
+    );
+    Ok(())
 }

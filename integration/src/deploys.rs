@@ -45,7 +45,6 @@ services:
     healthcheck: {test: [CMD, wget, -qO-, "127.0.0.1:3000/up"], interval: 2s, retries: 4}
     labels:
       com.flotilla.route: shop.test
-      com.flotilla.update: start-first
 "#;
 
 /// The Compose project `shop`. Its service `web` has the route `shop.test`.
@@ -90,13 +89,21 @@ impl Shop {
         self.docker.finish(&mut self.command(version, line)?, b"")
     }
 
-    /// Deploys a version, and checks that it has replaced all containers when `up` ends.
+    /// Deploys a version, and checks that all containers have that version when `up` ends. Waits until the old ones are gone.
     pub fn deploy(&self, version: &str) -> Result<Output> {
         let output = self.run(version, "up -d --wait")?;
         ensure!(output.code == 0, "{output:?}");
-        let running = self.version()?;
-        ensure!(running == version, "{running} runs after {output:?}");
+        self.check_replaced(version)
+            .with_context(|| format!("after {output:?}"))?;
         Ok(output)
+    }
+
+    fn check_replaced(&self, version: &str) -> Result<()> {
+        let mut found = self.containers()?;
+        found.retain(|line| !line.contains(".old-"));
+        let running = self.version_of(&found)?;
+        ensure!(running == version, "{running} runs");
+        self.settled_version().map(drop)
     }
 
     /// Deploys a broken version, and checks that `up` fails and changes nothing. Returns its error output.
@@ -116,8 +123,8 @@ impl Shop {
     pub fn roll_back(&self, arguments: &str, version: &str) -> Result<String> {
         let line = format!("rollback shop {arguments}");
         let output = self.docker.flotilla_in("/".as_ref(), &line)?.ok()?;
-        let running = self.version()?;
-        ensure!(running == version, "{running} runs after {output}");
+        self.check_replaced(version)
+            .with_context(|| format!("after {output}"))?;
         Ok(output)
     }
 
@@ -138,7 +145,9 @@ impl Shop {
 
     /// Waits until one version is whole, and returns it.
     pub fn settled_version(&self) -> Result<String> {
-        wait::until("one whole version", TIMEOUT, || self.version().map(Some))
+        wait::until("one whole version", TIMEOUT, || {
+            self.version_of(&self.containers()?).map(Some)
+        })
     }
 
     /// Returns the name, state and ID of each container of `web`, also those that Compose does not see.
@@ -148,9 +157,8 @@ impl Shop {
         Ok(listed.lines().map(str::to_owned).collect())
     }
 
-    /// Returns the version of `web`. Fails unless exactly its replicas exist, and all run that version.
-    fn version(&self) -> Result<String> {
-        let found = self.containers()?;
+    /// Returns the version of `web`. Fails unless exactly its replicas were found, and all run that version.
+    fn version_of(&self, found: &BTreeSet<String>) -> Result<String> {
         let names = Vec::from_iter((1..=self.replicas).map(|number| format!("shop-web-{number}")));
         let runs = |name: &String| {
             found

@@ -13,4 +13,5 @@ pub mod published_ports;
 pub mod recreate;
 pub mod resources;
 pub mod restart_policy;
+pub mod start_checks;
 pub mod status;

@@ -11,11 +11,11 @@ use serde_json::{Map, Value, json};
 use crate::containers::compose;
 use crate::containers::create::{Body, Create, HostPort, PortChoice, exposed_ports};
 use crate::extensions::labels::{DRAIN, HTTP, PORT, ROUTE, TLS};
-use crate::extensions::update_order;
+use crate::extensions::update_order::{self, Order};
 use crate::json::view::View;
 use crate::protocol::error::ApiError;
 use crate::swarm::ingress_spec::{self, IngressSpec};
-use crate::swarm::service_spec::{PortConfig, PublishMode, UpdateOrder};
+use crate::swarm::service_spec::{PortConfig, PublishMode};
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -90,8 +90,8 @@ pub fn is_requested(wanted: &Create<'_>) -> bool {
             .any(|binding| ingress_port(binding).is_some())
             && wanted.network_mode.can_publish()
             && matches!(
-                update_order::read(wanted),
-                Ok(Some(UpdateOrder::StartFirst))
+                update_order::read(|name| wanted.label(name)),
+                Ok(Some(Order::StartFirst | Order::Overlap))
             )
     };
     (has_label || shares_ports()) && !compose::is_one_off(|name| wanted.label(name))

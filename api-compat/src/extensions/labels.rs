@@ -195,6 +195,11 @@ pub fn entry_group(label: impl Fn(&str) -> Option<String>) -> Option<String> {
     })
 }
 
+/// Returns the project whose service has this group.
+pub fn project_of_group(group: &str) -> Option<&str> {
+    Some(group.strip_prefix("compose ")?.split_once('/')?.0)
+}
+
 /// Returns true if the group is that of a service's tasks.
 pub fn is_service_group(group: &str) -> bool {
     group.starts_with("service ")

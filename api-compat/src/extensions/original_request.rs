@@ -14,6 +14,7 @@ use std::convert::identity;
 use serde::{Deserialize, Serialize};
 
 use crate::containers::create::Body;
+use crate::containers::start_checks::StartChecks;
 use crate::extensions::labels;
 use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::View;
@@ -44,6 +45,8 @@ pub struct Requested {
     log_options: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     device_requests: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start_checks: Option<StartChecks>,
 }
 
 /// A port binding, in the form that an engine returns.
@@ -80,6 +83,9 @@ impl Requested {
         }
         if let Some((image, _)) = changed(before, after, "Image") {
             self.image.get_or_insert_with(|| text(image));
+        }
+        if let Some((check, _)) = changed(before, after, "Healthcheck") {
+            self.start_checks = Some(StartChecks::of(check));
         }
         let Some((before, Some(after))) = changed(before, after, "HostConfig") else {
             return;
@@ -130,6 +136,9 @@ impl Requested {
         }
         if let Some(image) = &record.image {
             edit.set(&["Config", "Image"], &quote(image));
+        }
+        if let Some((checks, config)) = record.start_checks.zip(root.get("Config")) {
+            checks.write(edit, config);
         }
         if let Some(ports) = &record.port_bindings {
             edit.set(&["HostConfig", "PortBindings"], &json(ports));

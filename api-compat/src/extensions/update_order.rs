@@ -1,34 +1,43 @@
 //! The label that lets a Compose service's new containers start before its old ones stop, and what prevents that.
 
 use crate::containers::create::{Create, endpoints};
-use crate::extensions::labels::UPDATE;
+use crate::extensions::labels::{EXCLUSIVE, ROUTE, UPDATE};
 use crate::extensions::values;
 use crate::json::view::View;
 use crate::protocol::error::ApiError;
-use crate::swarm::service_spec::UpdateOrder;
 
-/// Returns the order in a container's label, if it has one.
-pub fn read(wanted: &Create<'_>) -> Result<Option<UpdateOrder>, ApiError> {
-    let Some(text) = wanted.label(UPDATE) else {
-        return Ok(None);
+/// When a new container starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// After the old one has stopped, as on one engine.
+    StopFirst,
+    /// While the old one runs, unless they would then write to data that had one writer.
+    StartFirst,
+    /// While the old one runs, whatever they write to.
+    Overlap,
+}
+
+/// Returns the order that a container's labels ask for. A route asks for [`Order::StartFirst`].
+pub fn read<T: AsRef<str>>(label: impl Fn(&str) -> Option<T>) -> Result<Option<Order>, ApiError> {
+    let Some(text) = label(UPDATE) else {
+        return Ok(label(ROUTE).map(|_| Order::StartFirst));
     };
+    let text = text.as_ref();
     let orders = [
-        ("start-first", UpdateOrder::StartFirst),
-        ("stop-first", UpdateOrder::StopFirst),
+        ("start-first", Order::StartFirst),
+        ("overlap", Order::Overlap),
+        ("stop-first", Order::StopFirst),
     ];
     let invalid = || {
         ApiError::bad_parameter(format!(
-            "the label {UPDATE}={text} must be start-first or stop-first"
+            "the label {UPDATE}={text} must be start-first, overlap or stop-first"
         ))
     };
     values::keyword(text, &orders).map(Some).ok_or_else(invalid)
 }
 
-/// Returns why two containers with this create body must not run at the same time, apart from their host ports.
+/// Returns why two containers with this create body must not run at the same time, apart from their mounts and host ports.
 pub fn obstacle(body: View<'_>, wanted: &Create<'_>) -> Option<String> {
-    if let Some(target) = writable_mount(body) {
-        return Some(format!("both could write to {target}"));
-    }
     let is_set = |object: View<'_>, field: &str| !text(object, field).is_empty();
     let has_address = |endpoint: View<'_>| {
         let chosen = endpoint.get_folded("IPAMConfig");
@@ -42,7 +51,10 @@ pub fn obstacle(body: View<'_>, wanted: &Create<'_>) -> Option<String> {
         .get_folded("HostConfig")
         .map(|host| text(host, "NetworkMode"));
     let obstacles = [
-        (wanted.exclusive.is_some(), "it is exclusive"),
+        (
+            wanted.label(EXCLUSIVE).and_then(values::boolean) == Some(true),
+            "it is exclusive",
+        ),
         (
             wanted.network_mode.is_host(),
             "both would use the host's network",
@@ -65,9 +77,13 @@ pub fn obstacle(body: View<'_>, wanted: &Create<'_>) -> Option<String> {
         .find_map(|(applies, why)| applies.then(|| why.to_owned()))
 }
 
-/// Returns the target of a writable mount that the next container would mount too. Nobody writes to a socket's file.
-fn writable_mount(body: View<'_>) -> Option<String> {
-    let is_data = |source: &str| !source.is_empty() && !source.ends_with(".sock");
+/// Returns true if a mount with this source can have data. Nobody writes to a socket's file.
+pub fn is_data(source: &str) -> bool {
+    !source.is_empty() && !source.ends_with(".sock")
+}
+
+/// Returns the targets of the writable mounts that the next container would mount too.
+pub fn writable_mounts(body: View<'_>) -> Vec<String> {
     let binds = host_list(body, "Binds").filter_map(|bind| {
         let bind = bind.str()?;
         let mut parts = bind.splitn(3, ':');
@@ -89,7 +105,7 @@ fn writable_mount(body: View<'_>) -> Option<String> {
     binds
         .chain(mounts.map(|mount| text(mount, "Target")))
         .chain(inherited.map(|_| "another container's volumes".to_owned()))
-        .next()
+        .collect()
 }
 
 fn host_list<'a>(body: View<'a>, field: &str) -> impl Iterator<Item = View<'a>> + use<'a> {
@@ -116,7 +132,26 @@ mod tests {
         let body = body.to_string();
         let mut body = Body::parse(body.as_bytes()).unwrap();
         let wanted = body.read().unwrap();
-        obstacle(body.edit().root(), &wanted).unwrap_or_default()
+        let root = body.edit().root();
+        let written = writable_mounts(root).pop();
+        let written = written.map(|target| format!("write to {target}"));
+        written.or(obstacle(root, &wanted)).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_route_means_start_first_unless_a_label_says_otherwise() {
+        for (labels, expected) in [
+            (json!({}), None),
+            (json!({ROUTE: "a.test"}), Some(Order::StartFirst)),
+            (
+                json!({ROUTE: "a.test", UPDATE: "stop-first"}),
+                Some(Order::StopFirst),
+            ),
+            (json!({UPDATE: "overlap"}), Some(Order::Overlap)),
+        ] {
+            assert_eq!(read(|name| labels[name].as_str()).unwrap(), expected);
+        }
+        assert!(read(|_| Some("first")).is_err());
     }
 
     #[test]

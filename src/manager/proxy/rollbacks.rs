@@ -198,20 +198,70 @@ impl Rollback {
                 )
                 .await?;
         }
+        // In a deploy, the old version serves until all services are good. Without one, each service is down while it changes.
+        let is_whole = manager.view(|view| compose::is_deployed_whole(view, project));
         let mut restored = Vec::new();
-        for plan in &plans {
-            restored.push((plan, self.restore_service(plan, &specs).await?));
+        for batch in plans.chunks(if is_whole { plans.len().max(1) } else { 1 }) {
+            restored.extend(
+                batch
+                    .iter()
+                    .zip(self.restore_services(batch, &specs).await?),
+            );
         }
-        let is_whole = manager.view(|view| {
+        let is_intact = manager.view(|view| {
             restored
                 .iter()
                 .try_for_each(|(plan, started)| compose::check_still_there(view, plan, started))
         });
-        is_whole.map_err(|failure| ApiError::conflict(failure.reason))
+        is_intact.map_err(|failure| ApiError::conflict(failure.reason))
     }
 
-    /// Returns the containers that it has seen become healthy.
-    async fn restore_service(
+    /// Returns the containers of each plan that it has seen become healthy.
+    async fn restore_services(
+        &self,
+        plans: &[ServicePlan],
+        specs: &SavedSpecs,
+    ) -> Result<Vec<Vec<ContainerId>>, ApiError> {
+        let manager = &self.api.proxy.manager;
+        let mut all = Vec::new();
+        for plan in plans {
+            all.push(self.replace(plan, specs).await?);
+        }
+        for id in plans.iter().flat_map(|plan| &plan.surplus) {
+            self.remove_surplus(*id).await?;
+        }
+        let caller = &self.api.peer.caller;
+        if let Some(failure) = manager
+            .deploys
+            .before_list(&self.project.name, caller)
+            .await
+        {
+            return Err(ApiError::internal(failure));
+        }
+        let mut began = clock::instant();
+        for id in all.iter().flatten() {
+            began = clock::instant();
+            self.post(*id, "start").await?;
+        }
+        for (plan, started) in plans.iter().zip(&mut all) {
+            started.extend(&plan.unproven);
+            let known = OnceLock::new();
+            self.wait(&format!("{} is not healthy", plan.change.object), || {
+                let outcome = manager.view(|view| {
+                    compose::start_outcome(view, plan, started, clock::instant() - began)
+                });
+                outcome.is_some_and(|outcome| known.set(outcome).is_ok())
+            })
+            .await?;
+            if let Some(Err(failure)) = known.into_inner() {
+                return Err(ApiError::conflict(manager.projects.explain(failure).await));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Creates the containers of a service in place of its present ones. Returns the containers to start.
+    async fn replace(
         &self,
         plan: &ServicePlan,
         specs: &SavedSpecs,
@@ -229,36 +279,30 @@ impl Rollback {
             }
             unstarted.push(id);
         }
-        for id in &plan.surplus {
-            self.post(*id, "stop").await?;
-            if let Some(container) = self.api.proxy.fleet.inventory.get(id) {
-                self.api
-                    .proxy
-                    .manager
-                    .history
-                    .keep_replaced_log(&container)
-                    .await;
-            }
-            self.remove(*id).await?;
+        Ok(unstarted)
+    }
+
+    async fn remove_surplus(&self, id: ContainerId) -> Result<(), ApiError> {
+        let proxy = &self.api.proxy;
+        let manager = &proxy.manager;
+        if let Some(placement) = manager.cluster().placement_of(id) {
+            manager
+                .deploys
+                .spare(placement)
+                .await
+                .map_err(from_manager)?;
         }
-        for id in &unstarted {
-            self.post(*id, "start").await?;
+        self.post(id, "stop").await?;
+        // A deploy keeps the log when it removes the container.
+        if let Some(container) = proxy
+            .fleet
+            .inventory
+            .get(&id)
+            .filter(|it| !it.state.is_up())
+        {
+            manager.history.keep_replaced_log(&container).await;
         }
-        let started = [unstarted, plan.unproven.clone()].concat();
-        let manager = &self.api.proxy.manager;
-        let began = clock::instant();
-        let known = OnceLock::new();
-        self.wait(&format!("{} is not healthy", plan.change.object), || {
-            let outcome = manager.view(|view| {
-                compose::start_outcome(view, plan, &started, clock::instant() - began)
-            });
-            outcome.is_some_and(|outcome| known.set(outcome).is_ok())
-        })
-        .await?;
-        match known.into_inner() {
-            Some(Err(failure)) => Err(ApiError::conflict(manager.projects.explain(failure).await)),
-            _ => Ok(started),
-        }
+        self.remove(id).await
     }
 
     /// Creates a container from its saved spec, under the temporary name of a successor if it replaces one.

@@ -1,6 +1,6 @@
 //! The steps of a deploy. A deploy has no record of its own: it consists of the placements that have a role in it.
 //!
-//! **Invariant**: one command decides the outcome for all containers of a service.
+//! **Invariant**: one command decides the outcome for all containers of a project that are still in its deploy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use flotilla_model::deploy::{
 use flotilla_model::{ContainerId, Placement, RequestId};
 use serde::{Deserialize, Serialize};
 
+use crate::envelope::PROJECT_DEPLOYS;
 use crate::{Change, Cluster, Refusal, placements};
 
 /// The number of failed deploys that the state remembers.
@@ -36,6 +37,32 @@ pub enum DeployStep {
     Running,
     /// The client is probably waiting for something, so its time begins again.
     Extend,
+    /// The predecessor has to stop now, because a container that conflicts with it is to start.
+    Yield,
+    /// A client has listed the project.
+    Notice,
+    /// A container that the client has created before the deploy began becomes a successor.
+    Add {
+        /// Its service.
+        service: ComposeService,
+    },
+    /// A container that the client is removing becomes a predecessor without a successor.
+    Spare {
+        /// Its service.
+        service: ComposeService,
+        /// See [`DeployMember::stops_first`].
+        stops_first: bool,
+    },
+    /// The successors of some services get the clients. If those are all successors, surplus containers lose theirs too.
+    Switch {
+        /// Those that are known to be healthy. The step is refused if their services have others.
+        successors: BTreeSet<RequestId>,
+    },
+    /// Like `Succeed`, but only for the placement's service.
+    Keep {
+        /// Those that are known to be healthy. The step is refused if the service has others.
+        successors: BTreeSet<RequestId>,
+    },
     /// The successors take over.
     Succeed {
         /// Those that are known to be healthy. The step is refused if there are others.
@@ -48,8 +75,23 @@ pub enum DeployStep {
     },
     /// Like `Fail`, because a client has asked to stop the successor.
     Interrupt,
-    /// The restored container becomes an ordinary one.
+    /// The container becomes an ordinary one: it is restored, or a job, or surplus and not removed after all.
     Leave,
+}
+
+impl DeployStep {
+    /// Returns true if the step exists only in the deploys of whole projects.
+    pub(crate) const fn is_for_projects(&self) -> bool {
+        matches!(
+            self,
+            Self::Yield
+                | Self::Notice
+                | Self::Add { .. }
+                | Self::Spare { .. }
+                | Self::Switch { .. }
+                | Self::Keep { .. }
+        )
+    }
 }
 
 /// A placement with its part in a deploy.
@@ -69,13 +111,37 @@ impl Cluster {
             .filter_map(|(_, request)| self.in_deploy(*request))
     }
 
-    /// Returns the containers in the deploy of a service.
+    /// Returns true unless a manager of the previous release is left, for which each service has a deploy of its own.
+    pub fn deploys_whole_projects(&self) -> bool {
+        self.feature_level() >= PROJECT_DEPLOYS
+    }
+
+    /// Returns the containers of the deploy that a service is in, or would join.
     pub fn deploy_of<'a>(
         &'a self,
         service: &'a ComposeService,
     ) -> impl Iterator<Item = Participant<'a>> {
+        let is_whole = self.deploys_whole_projects();
         self.deploys_in(&service.project)
-            .filter(move |(_, member)| member.service == *service)
+            .filter(move |(_, member)| {
+                member.service.is_beside(service)
+                    && (is_whole || member.service.name == service.name)
+            })
+    }
+
+    /// Returns those of them whose outcome is open.
+    pub fn undecided_with<'a>(
+        &'a self,
+        service: &'a ComposeService,
+    ) -> impl Iterator<Item = Participant<'a>> {
+        self.deploy_of(service)
+            .filter(|(_, member)| member.is_undecided())
+    }
+
+    /// Returns true if the client of a deploy may still create and remove containers.
+    pub fn is_deploy_growing(&self, service: &ComposeService) -> bool {
+        let mut members = self.undecided_with(service);
+        self.deploys_whole_projects() && members.any(|(_, member)| !member.is_listed)
     }
 
     /// Returns a placement, if it takes part in a deploy.
@@ -95,14 +161,11 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
     let now = cluster.now;
     let member = |role| {
         Box::new(DeployMember {
-            service: new.service.clone(),
-            replica: new.replica.clone(),
-            role,
             stops_first: new.stops_first,
+            stops_late: new.stops_late,
+            has_own_data: new.has_own_data,
             stopped_dependents: new.stopped_dependents.clone(),
-            stop_seconds: None,
-            unanswered_stops: 0,
-            updated: now,
+            ..DeployMember::new(new.service.clone(), new.replica.clone(), role, now)
         })
     };
     if let Some(replaced) = new
@@ -115,6 +178,14 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
         };
         let role = match replaced.deploy.as_ref().map(|before| before.role) {
             None => Some(predecessor(new.is_replaced_running)),
+            Some(role)
+                if replaced
+                    .deploy
+                    .as_ref()
+                    .is_some_and(|it| it.is_surplus && it.is_undecided()) =>
+            {
+                Some(role)
+            }
             Some(Role::Restored { must_start }) => {
                 Some(predecessor(must_start || new.is_replaced_running))
             }
@@ -138,18 +209,19 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
         });
     }
     // The predecessor may have had another successor before.
-    let mut replica = undecided(cluster, &new.service);
-    replica.retain(|(_, member)| member.replica == new.replica);
-    if replica.iter().any(|(_, member)| member.stops_first) {
-        for (placement, member) in replica {
-            store(
-                cluster,
-                placement,
-                DeployMember {
-                    stops_first: true,
-                    ..member
-                },
-            );
+    let mut service = undecided(cluster, &new.service);
+    service.retain(|(_, member)| member.service == new.service);
+    let stops_first = service
+        .iter()
+        .any(|(_, member)| member.replica == new.replica && member.stops_first);
+    for (placement, mut member) in service {
+        let must_stop = stops_first && member.replica == new.replica;
+        if must_stop || member.is_switched {
+            // A predecessor that was to keep running has no reason to stop early.
+            member.stops_late |= must_stop && !member.stops_first && new.stops_late;
+            member.stops_first |= must_stop;
+            member.is_switched = false;
+            store(cluster, placement, member);
         }
     }
 }
@@ -165,7 +237,9 @@ pub(super) fn step(
         name: placement.name.clone(),
     };
     let Some(mut member) = placement.deploy.take().map(|member| *member) else {
-        return Err(stale);
+        let member = late_member(cluster, &placement, step).ok_or(stale)?;
+        store(cluster, placement, member);
+        return Ok(Change::Placement(request));
     };
     let is_undecided = member.is_undecided();
     match (step, &mut member.role) {
@@ -192,10 +266,52 @@ pub(super) fn step(
             store(cluster, placement, member);
         }
         (DeployStep::Extend, _) if is_undecided => store(cluster, placement, member),
-        (DeployStep::Succeed { successors }, _)
-            if is_undecided && successors == successors_of(cluster, &member.service) =>
-        {
-            complete(cluster, &member.service);
+        (DeployStep::Yield, Role::Predecessor { .. }) => {
+            member.stops_late = false;
+            store(cluster, placement, member);
+        }
+        (DeployStep::Notice, _) => {
+            for (placement, mut member) in undecided(cluster, &member.service) {
+                member.is_listed = true;
+                store(cluster, placement, member);
+            }
+        }
+        (DeployStep::Switch { successors }, _) if is_undecided => {
+            let mut members = undecided(cluster, &member.service);
+            if successors != successors_in(&members) {
+                let ready = members
+                    .iter()
+                    .filter(|(it, _)| successors.contains(&it.request));
+                let services = BTreeSet::from_iter(ready.map(|(_, it)| it.service.clone()));
+                members.retain(|(_, member)| services.contains(&member.service));
+            }
+            if successors != successors_in(&members) {
+                return Err(stale);
+            }
+            for (placement, mut member) in members {
+                member.is_switched = true;
+                store(cluster, placement, member);
+            }
+        }
+        (DeployStep::Keep { successors }, _) if is_undecided => {
+            let (own, others): (Vec<_>, Vec<_>) = undecided(cluster, &member.service)
+                .into_iter()
+                .partition(|(_, other)| other.service == member.service);
+            if successors != successors_in(&own) {
+                return Err(stale);
+            }
+            complete(cluster, own);
+            for (placement, mut other) in others {
+                other.kept.push(member.service.name.clone());
+                store(cluster, placement, other);
+            }
+        }
+        (DeployStep::Succeed { successors }, _) if is_undecided => {
+            let members = undecided(cluster, &member.service);
+            if successors != successors_in(&members) {
+                return Err(stale);
+            }
+            complete(cluster, members);
         }
         (DeployStep::Fail { reason }, _) if is_undecided => {
             restore_dependents(cluster, &member.service);
@@ -207,9 +323,45 @@ pub(super) fn step(
             roll_back(cluster, member.service, reason, redirects);
         }
         (DeployStep::Leave, Role::Restored { .. }) => cluster.put(placement),
+        (DeployStep::Leave, Role::Successor { .. }) if cluster.deploys_whole_projects() => {
+            cluster.put(placement);
+        }
+        (DeployStep::Leave, Role::Predecessor { acknowledged, .. })
+            if member.is_surplus && *acknowledged < Acknowledged::Removal =>
+        {
+            cluster.put(placement);
+        }
         _ => return Err(stale),
     }
     Ok(Change::Placement(request))
+}
+
+/// Returns the part of a container that joins a deploy without a create.
+fn late_member(cluster: &Cluster, placement: &Placement, step: DeployStep) -> Option<DeployMember> {
+    let member =
+        |service, role| DeployMember::new(service, placement.name.clone(), role, cluster.now);
+    let member = if let DeployStep::Add { service } = step {
+        let running_since = None;
+        member(service, Role::Successor { running_since })
+    } else if let DeployStep::Spare {
+        service,
+        stops_first,
+    } = step
+    {
+        let role = Role::Predecessor {
+            was_running: true,
+            acknowledged: Acknowledged::Create,
+        };
+        DeployMember {
+            stops_first,
+            stops_late: stops_first,
+            is_surplus: true,
+            ..member(service, role)
+        }
+    } else {
+        return None;
+    };
+    cluster.is_deploy_growing(&member.service).then_some(member)
 }
 
 /// Records that no client of a service's failed deploys is expected to continue.
@@ -235,25 +387,21 @@ fn count_stops(
     cluster.put(placement);
 }
 
-fn successors_of(cluster: &Cluster, service: &ComposeService) -> BTreeSet<RequestId> {
-    let successors = cluster
-        .deploy_of(service)
-        .filter(|(_, member)| member.is_successor());
+fn successors_in(members: &[(Placement, DeployMember)]) -> BTreeSet<RequestId> {
+    let successors = members.iter().filter(|(_, member)| member.is_successor());
     successors.map(|(placement, _)| placement.request).collect()
 }
 
 fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, DeployMember)> {
-    let members = cluster
-        .deploy_of(service)
-        .filter(|(_, member)| member.is_undecided());
-    members
+    cluster
+        .undecided_with(service)
         .map(|(placement, member)| (Placement::clone(placement), member.clone()))
         .collect()
 }
 
 /// Makes the successors ordinary containers, and retires the others.
-fn complete(cluster: &mut Cluster, service: &ComposeService) {
-    for (placement, member) in undecided(cluster, service) {
+fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMember)>) {
+    for (placement, member) in members {
         if member.is_successor() {
             cluster.put(Placement {
                 deploy: None,
@@ -302,10 +450,14 @@ fn restore_dependents(cluster: &mut Cluster, service: &ComposeService) {
 fn roll_back(
     cluster: &mut Cluster,
     service: ComposeService,
-    reason: String,
+    mut reason: String,
     redirects: BTreeMap<ContainerId, ContainerId>,
 ) {
     let members = undecided(cluster, &service);
+    for name in BTreeSet::from_iter(members.iter().flat_map(|(_, member)| &member.kept)) {
+        reason +=
+            &format!("\nThe new version of {name} stays, because it may have changed its data");
+    }
     let unswapped = members
         .iter()
         .filter(|(placement, member)| member.awaits_swap(&placement.name));
@@ -348,7 +500,7 @@ fn roll_back(
             }
         );
         let role = Role::Restored {
-            must_start: was_running && member.stops_first,
+            must_start: was_running && member.stops_first && !member.stops_late,
         };
         placement.successor = None;
         rename(cluster, &mut placement, member.replica.clone());

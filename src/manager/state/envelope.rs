@@ -63,6 +63,8 @@ pub(crate) const LOST_VOLUMES: u32 = 14;
 pub(crate) const FILE_CHECKS: u32 = 14;
 /// The feature level at which replaced containers with files stay, and those of failovers and exclusive ones are kept.
 pub(crate) const KEPT_FILES: u32 = 14;
+/// The feature level at which a deploy covers a whole project, and not one service.
+pub(crate) const PROJECT_DEPLOYS: u32 = 14;
 /// The feature level that pauses services after a restore.
 const PAUSED_SERVICES: u32 = 14;
 /// The feature level at which the only writer of a shared volume becomes exclusive.
@@ -141,6 +143,10 @@ impl Command {
             FILE_CHECKS
         } else if matches!(self, Self::HoldReplaced { .. }) {
             KEPT_FILES
+        } else if let Self::StepDeploy { step, .. } = self
+            && step.is_for_projects()
+        {
+            PROJECT_DEPLOYS
         } else if matches!(self, Self::StepRecovery { .. }) {
             PAUSED_SERVICES
         } else if let Self::Restart {

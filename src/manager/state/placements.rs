@@ -28,7 +28,8 @@ pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result
     teams::check_ownership(cluster, &reservation)?;
     cluster.check_container_ports(reservation.team.as_ref(), &reservation.ports)?;
     if let Some(ingress) = &reservation.ingress {
-        routed_containers::check(cluster, reservation.team.as_ref(), ingress)?;
+        let takes_over = reservation.deploy.is_some() && cluster.deploys_whole_projects();
+        routed_containers::check(cluster, reservation.team.as_ref(), ingress, takes_over)?;
     }
     check_reservation(cluster, &reservation)?;
     check_chosen_unique(cluster, request, &reservation.ports)?;

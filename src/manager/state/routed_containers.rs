@@ -114,13 +114,24 @@ impl Cluster {
     }
 }
 
-/// Fails if a container of this owner may not have these ingress ports.
+/// Fails if a container of this owner may not have these ingress ports. One that `takes_over` is a successor in a deploy, and may
+/// have a port of another service of its project until the outcome.
 pub(super) fn check(
     cluster: &Cluster,
     team: Option<&TeamName>,
     ingress: &ContainerIngress,
+    takes_over: bool,
 ) -> Result<(), Refusal> {
-    cluster.check_published_free(ingress.group_id(team), team, &ingress.ports)
+    let mut ports = ingress.ports.clone();
+    ports.retain(|port| {
+        let mut holders = cluster.routed_at(port.protocol, port.published).peekable();
+        let is_passed_on = takes_over
+            && holders.peek().is_some()
+            && cluster.service_at(port.protocol, port.published).is_none()
+            && holders.all(|(_, holder)| holder.may_give_way_to(ingress, team));
+        !is_passed_on
+    });
+    cluster.check_published_free(ingress.group_id(team), team, &ports)
 }
 
 /// Fails if the service or group `id` cannot have a port, because of the containers of another group.
@@ -161,7 +172,7 @@ pub(super) fn record_backend_ports(cluster: &mut Cluster, placement: &Placement)
 
 /// Routes to an adopted container again, unless something else has taken one of its ports meanwhile.
 pub(super) fn adopt(cluster: &mut Cluster, placement: &mut Placement, adopted: &AdoptedIngress) {
-    let is_free = check(cluster, placement.team.as_ref(), &adopted.ingress).is_ok()
+    let is_free = check(cluster, placement.team.as_ref(), &adopted.ingress, false).is_ok()
         && placements::check_chosen_unique(cluster, placement.request, &adopted.backends).is_ok();
     if is_free && placement.ingress.is_none() {
         placement.ingress = Some(Box::new(adopted.ingress.clone()));

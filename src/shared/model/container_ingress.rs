@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api_compat::extensions::container_ingress::{self, IngressRequest};
+use api_compat::extensions::labels;
 use api_compat::swarm::ingress_spec::{self, IngressSpec, Tls};
 use api_compat::swarm::service_spec::PortConfig;
 use ring::digest::{SHA256, digest};
@@ -59,6 +60,12 @@ impl ContainerIngress {
         let hash = digest(&SHA256, text.as_bytes());
         let first = hash.as_ref().first_chunk().copied();
         ServiceId::from_number(first.map_or(0, u128::from_be_bytes))
+    }
+
+    /// Returns true if both groups are services of one Compose project, provided that they have one owner.
+    pub fn is_beside(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|it| labels::project_of_group(&it.group));
+        own.is_some() && own == other
     }
 
     /// Parses the labels.

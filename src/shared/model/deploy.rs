@@ -1,4 +1,4 @@
-//! A *deploy* replaces all containers of one Compose service, or none. See `docs/development/architecture/deploys.md`.
+//! A *deploy* replaces the containers of a Compose project, all or none. See `docs/development/architecture/deploys.md`.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,13 @@ pub struct ComposeService {
     pub team: Option<TeamName>,
 }
 
+impl ComposeService {
+    /// Returns true if both services are in one project.
+    pub fn is_beside(&self, other: &Self) -> bool {
+        (&self.project, &self.team) == (&other.project, &other.team)
+    }
+}
+
 /// A container's part in a deploy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployMember {
@@ -32,6 +39,24 @@ pub struct DeployMember {
     pub role: Role,
     /// True if the replica's predecessor and successor cannot run at the same time.
     pub stops_first: bool,
+    /// True while a predecessor that has to stop first keeps serving. It stops when a container that conflicts with it is to start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_late: bool,
+    /// True for a successor whose service alone writes to its data. Once that is ready, the old version may be unable to read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_data: bool,
+    /// True for a predecessor that the client has removed without a successor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_surplus: bool,
+    /// True once the service's clients have switched to its successors. The deploy can still fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_switched: bool,
+    /// True if the project was listed after the container had joined. Compose creates and removes nothing after such a list.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_listed: bool,
+    /// The services that have left the deploy with their new version, because they have their own data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<String>,
     /// The containers of other services that Compose has stopped for this deploy. A rollback starts them again.
     pub stopped_dependents: Vec<RequestId>,
     /// The stop timeout that the client has requested, in seconds.
@@ -99,12 +124,18 @@ pub struct NewSuccessor {
     pub stopped_dependents: Vec<RequestId>,
     /// See [`DeployMember::stops_first`].
     pub stops_first: bool,
+    /// See [`DeployMember::stops_late`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_late: bool,
+    /// See [`DeployMember::has_own_data`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_data: bool,
 }
 
 /// A deploy that was rolled back. Its client may not know yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedDeploy {
-    /// The service.
+    /// One of its services.
     pub service: ComposeService,
     /// The cause, with the last log lines of the container that failed.
     #[serde(deserialize_with = "crate::stored_error::read")]
@@ -123,6 +154,26 @@ pub struct FailedDeploy {
 }
 
 impl DeployMember {
+    /// Returns the part of a container that joins a deploy, and can run beside any other.
+    pub fn new(service: ComposeService, replica: String, role: Role, now: Timestamp) -> Self {
+        Self {
+            service,
+            replica,
+            role,
+            stops_first: false,
+            stops_late: false,
+            has_own_data: false,
+            is_surplus: false,
+            is_switched: false,
+            is_listed: false,
+            kept: Vec::new(),
+            stopped_dependents: Vec::new(),
+            stop_seconds: None,
+            unanswered_stops: 0,
+            updated: now,
+        }
+    }
+
     /// Returns true until the deploy has succeeded or failed.
     pub const fn is_undecided(&self) -> bool {
         matches!(
@@ -171,7 +222,7 @@ impl DeployMember {
 
     /// Returns true for a predecessor that has to stop now, so that its successor can start.
     pub fn must_stop(&self) -> bool {
-        self.stops_first && self.has_acknowledged(Acknowledged::Stop)
+        self.stops_first && !self.stops_late && self.has_acknowledged(Acknowledged::Stop)
     }
 
     /// Returns true if a restored container keeps its role even though it runs, because it may need another start.
@@ -184,8 +235,8 @@ impl DeployMember {
     /// Returns true if the container gets clients while it is healthy.
     pub fn serves(&self) -> bool {
         match self.role {
-            Role::Predecessor { .. } => !self.must_stop(),
-            Role::Successor { .. } => self.stops_first,
+            Role::Predecessor { .. } => !self.must_stop() && !self.is_switched,
+            Role::Successor { .. } => self.stops_first || self.is_switched,
             Role::Restored { .. } => true,
             Role::Outdated | Role::Retired { .. } => false,
         }

@@ -175,6 +175,15 @@ impl Placement {
         self.deploy.as_ref().is_some_and(|member| !member.serves())
     }
 
+    /// Returns true if a deploy may pass its routes and ports to a new container of this owner: it is an old container of the
+    /// same project, or any of the same service.
+    pub fn may_give_way_to(&self, ingress: &ContainerIngress, team: Option<&TeamName>) -> bool {
+        let is_old = !self.deploy.as_ref().is_some_and(|it| it.is_successor());
+        self.team.as_ref() == team
+            && (self.ingress.as_ref())
+                .is_some_and(|own| own.is_beside(ingress) && (is_old || own.group == ingress.group))
+    }
+
     /// Returns the ID of its ingress group, if it has ingress labels.
     pub fn ingress_group(&self) -> Option<ServiceId> {
         Some(self.ingress.as_ref()?.group_id(self.team.as_ref()))

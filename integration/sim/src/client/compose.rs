@@ -1,4 +1,4 @@
-//! The requests of `docker compose up -d` and `down` for a project with one service.
+//! The requests of `docker compose up -d` and `down` for a project with a site, and perhaps a worker.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) const COMPOSE_PROJECT: &str = "ops-app";
 pub(crate) const COMPOSE_PORT: u16 = 8443;
 const NUMBER: &str = "com.docker.compose.container-number";
 
-/// One version of the service.
+/// One version of the project.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Release {
     pub(crate) version: u64,
@@ -25,6 +25,12 @@ pub(crate) struct Release {
     pub(crate) cpus: f64,
     /// The containers write their version to their logs.
     pub(crate) prints: bool,
+    /// The name of the service with the route.
+    pub(crate) site: &'static str,
+    /// A second service of one replica. It has no label, so it stops first.
+    pub(crate) worker: Option<Behaviour>,
+    /// Each container is started before the next is created, and the project is listed only once.
+    pub(crate) is_mixed: bool,
 }
 
 /// What the containers of a release do.
@@ -60,35 +66,46 @@ impl<'a> Compose<'a> {
         }
     }
 
-    /// Creates or replaces the containers, and starts them.
+    /// Creates or replaces the containers, removes all others, and starts the new ones.
     pub(crate) async fn up(&mut self, release: Release) -> Result<(), String> {
-        let before = self.list(labels::COMPOSE_CONFIG).await?;
-        for number in 1..=release.replicas {
-            let name = format!("{COMPOSE_PROJECT}-site-{number}");
-            let mut body = release.body(number);
-            let same_number = |listed: &&Value| listed["Labels"][NUMBER] == body["Labels"][NUMBER];
-            let old = match Vec::from_iter(before.iter().filter(same_number))[..] {
-                [] => {
-                    self.post(&format!("create?name={name}"), body).await?;
-                    continue;
+        let mut before = self.list(labels::COMPOSE_CONFIG).await?;
+        for (name, mut body) in release.containers() {
+            let is_same = |listed: &mut Value| {
+                let mut keys = [NUMBER, labels::COMPOSE_SERVICE].into_iter();
+                keys.all(|key| listed["Labels"][key] == body["Labels"][key])
+            };
+            let hash = |it: &Value| it["Labels"][labels::COMPOSE_CONFIG].clone();
+            let new = match &Vec::from_iter(before.extract_if(.., is_same))[..] {
+                [] => self.post(&format!("create?name={name}"), body).await?,
+                [old] if hash(old) == hash(&body) => old.clone(),
+                [old] => {
+                    body["Labels"][labels::COMPOSE_REPLACE] = name.as_str().into();
+                    let create = format!("create?name={:.12}_{name}", id(old));
+                    let new = self.post(&create, body).await?;
+                    self.remove(old).await?;
+                    self.post(&format!("{}/rename?name={name}", id(&new)), Value::Null)
+                        .await?;
+                    new
                 }
-                [old] => old,
                 _ => return Err(format!("{name} is listed twice")),
             };
-            if old["Labels"][labels::COMPOSE_CONFIG] == body["Labels"][labels::COMPOSE_CONFIG] {
-                continue;
+            if release.is_mixed {
+                self.start(&new).await?;
             }
-            body["Labels"][labels::COMPOSE_REPLACE] = name.as_str().into();
-            let new = self
-                .post(&format!("create?name={:.12}_{name}", id(old)), body)
-                .await?;
-            self.remove(old).await?;
-            self.post(&format!("{}/rename?name={name}", id(&new)), Value::Null)
-                .await?;
         }
-        let mut stopped = self.list(labels::COMPOSE_ONE_OFF).await?;
-        stopped.retain(|listed| listed["State"] != "running");
-        for container in &stopped {
+        for surplus in &before {
+            self.remove(surplus).await?;
+        }
+        if !release.is_mixed {
+            for container in &self.list(labels::COMPOSE_ONE_OFF).await? {
+                self.start(container).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn start(&mut self, container: &Value) -> Result<(), String> {
+        if container["State"] != "running" {
             self.post(&format!("{}/start", id(container)), Value::Null)
                 .await?;
         }
@@ -144,9 +161,14 @@ impl<'a> Compose<'a> {
             }
             _ => {}
         }
-        let response = self
-            .client
-            .send(method.clone(), &format!("/containers/{path}"), body)
+        let body = match body {
+            Value::Null => String::new(),
+            body => body.to_string(),
+        };
+        let target = format!("/containers/{path}");
+        let agent = Some(("user-agent", "compose/v5".to_owned()));
+        let response = (self.client)
+            .send_with_header(method.clone(), &target, body.into(), agent)
             .await;
         self.client
             .world
@@ -171,7 +193,30 @@ impl Release {
             has_volume: false,
             cpus: 0.0,
             prints: false,
+            site: "site",
+            worker: None,
+            is_mixed: false,
         }
+    }
+
+    /// Returns the name and the create body of each container.
+    fn containers(self) -> Vec<(String, Value)> {
+        let name = |service, number| format!("{COMPOSE_PROJECT}-{service}-{number}");
+        let site = (1..=self.replicas).map(|number| (name(self.site, number), self.body(number)));
+        let worker = self.worker.map(|behaviour| {
+            let mut body = Self {
+                behaviour,
+                prints: false,
+                ..self
+            }
+            .body(1);
+            body["Labels"][labels::COMPOSE_SERVICE] = "worker".into();
+            let all = body["Labels"].as_object_mut().expect("labels");
+            all.remove(labels::ROUTE);
+            body["HostConfig"] = json!({"RestartPolicy": {"Name": "unless-stopped"}});
+            (name("worker", 1), body)
+        });
+        site.chain(worker).collect()
     }
 
     fn body(self, number: usize) -> Value {
@@ -188,11 +233,10 @@ impl Release {
             "Healthcheck": check,
             "Labels": {
                 labels::COMPOSE_PROJECT: COMPOSE_PROJECT,
-                labels::COMPOSE_SERVICE: "site",
+                labels::COMPOSE_SERVICE: self.site,
                 labels::COMPOSE_ONE_OFF: "False",
                 labels::COMPOSE_CONFIG: self.version.to_string(),
                 NUMBER: number.to_string(),
-                labels::UPDATE: "start-first",
                 labels::ROUTE: "app.test",
             },
             "HostConfig": {

@@ -511,6 +511,17 @@ impl Client {
         body: Bytes,
         report: Option<&Report>,
     ) -> Reply {
+        let header = report.map(|report| (HEADER, report.to_header()));
+        self.send_with_header(method, target, body, header).await
+    }
+
+    async fn send_with_header(
+        &self,
+        method: Method,
+        target: &str,
+        body: Bytes,
+        header: Option<(&'static str, String)>,
+    ) -> Reply {
         let Some(end) = self.world.connect(&self.name) else {
             return Reply::NoManager;
         };
@@ -532,8 +543,8 @@ impl Client {
             headers.insert(http::header::HOST, http::HeaderValue::from_static("docker"));
             let json = http::HeaderValue::from_static("application/json");
             headers.insert(http::header::CONTENT_TYPE, json);
-            if let Some(report) = report {
-                headers.insert(HEADER, report.to_header().try_into().ok()?);
+            if let Some((name, value)) = header {
+                headers.insert(name, value.try_into().ok()?);
             }
             let reply = sender.send_request(request).await.ok()?;
             let status = reply.status();

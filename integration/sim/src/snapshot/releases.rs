@@ -70,7 +70,9 @@ pub(crate) async fn of_revision(world: &World, name: &str, number: u64) -> Optio
     let (_, history) = seen.histories_named(name).next()?;
     let revision = history.revisions.iter().find(|it| it.number == number)?;
     let specs = world.specs_of(revision).await?;
-    let releases = specs.values().map(|saved| release_in(&saved.spec));
+    // The worker of the Compose project prints none.
+    let printing = specs.iter().filter(|(service, _)| *service != "worker");
+    let releases = printing.map(|(_, saved)| release_in(&saved.spec));
     releases.collect()
 }
 

@@ -55,7 +55,7 @@ fn overtaken(lab: &Lab) -> Result<()> {
     )
 }
 
-/// The former `web` cannot read the migrated data. `api` is restored before it.
+/// The former `web` cannot read the migrated data, so `api` keeps its version too.
 fn broken(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let file = |version: &str| {
@@ -84,7 +84,7 @@ services:
         &["exited with code 4", "unknown schema"],
     )?;
     cluster.assert_output(web, &before)?;
-    cluster.assert_output("exec shop-api-1 sh -c 'echo $VERSION'", "v1")?;
+    cluster.assert_output("exec shop-api-1 sh -c 'echo $VERSION'", "v2")?;
     ensure!(history(&cluster)?.len() == 2, "the failure has a revision");
     cluster.ok("run --rm -v shop_data:/data busybox sh -c 'echo v1 >/data/schema'")?;
     assert_contains(

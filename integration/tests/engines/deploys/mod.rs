@@ -3,6 +3,7 @@
 mod edits;
 mod failed_rollbacks;
 mod keys;
+mod projects;
 mod readme;
 mod rollbacks;
 mod routes;
@@ -72,6 +73,7 @@ pub(crate) fn suite() -> Suite {
     ];
     cases.extend(
         [
+            projects::cases(),
             rollbacks::cases(),
             failed_rollbacks::cases(),
             stacks::cases(),

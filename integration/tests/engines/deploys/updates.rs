@@ -1,7 +1,8 @@
-//! Updates with `com.flotilla.update=start-first`, while clients keep sending requests.
+//! Updates that start first, while clients keep sending requests.
 
 use std::collections::BTreeSet;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use integration::cluster::Cluster;
@@ -22,7 +23,7 @@ services:
     image: busybox
     stop_signal: SIGKILL
     environment: [VERSION]
-    command: [sh, -c, "case $$VERSION in slow*) sleep 600; esac"]
+    command: [sh, -c, "case $$VERSION in slow*) until [ -e /done ]; do sleep 0.2; done; esac"]
 "#;
 
 pub(super) fn releases(lab: &Lab) -> Result<()> {
@@ -124,9 +125,15 @@ pub(super) fn killed_client(lab: &Lab) -> Result<()> {
     };
     shop.deploy("v1")?;
     let served = under_load(&[lab.host(0).address()], || {
-        // The next deploy need not wait for the rollback.
+        // The next deploy waits for the migration, but not for the rollback.
         shop.kill_up("slow1", migrating)?;
-        shop.deploy("v2")?;
+        let first = cluster.ok("inspect -f {{.Id}} shop-migrate-1")?;
+        thread::scope(|scope| {
+            let second = scope.spawn(|| shop.deploy("v2"));
+            thread::sleep(Duration::from_secs(5));
+            cluster.ok(&format!("exec {first} touch /done"))?;
+            second.join().map_err(|_| anyhow!("the client panicked"))?
+        })?;
         let before = shop.containers()?;
         shop.kill_up("slow2", migrating)?;
         cluster.ok("stop shop-migrate-1")?;
@@ -161,7 +168,7 @@ pub(super) fn despite_a_lost_leader(
     let shop = Shop::new(
         managers.docker(follower),
         1,
-        "services: {web: {healthcheck: {interval: 8s}}}",
+        "services: {web: {healthcheck: {interval: 8s, start_interval: 8s, start_period: 8s}}}",
     )?;
     for version in versions {
         shop.deploy(version)?;

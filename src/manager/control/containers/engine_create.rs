@@ -19,6 +19,7 @@ use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Image;
 use flotilla_model::{ContainerId, RequestId, SubnetLayout, TeamName};
 use flotilla_planner::access::{check_inherited_labels, ownership};
+use flotilla_planner::deploys::with_start_checks;
 use flotilla_planner::disks::log_limit::with_log_limit;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::lookup::resolve;
@@ -97,6 +98,7 @@ pub(crate) fn request(
     let body = with_cluster_names(view, body.finish(), prepared, input.version)?;
     let body = routed::with_backend_ports(view, body, prepared.choice)?;
     let body = with_log_limit(body, view.cluster, prepared.choice.node);
+    let body = with_start_checks(view, input, prepared.request, body);
     let body = Requested::record_more(input.body, body, Some(&request));
     let mut query = input.query.clone();
     query.set("name", prepared.name);

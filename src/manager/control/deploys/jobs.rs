@@ -8,7 +8,7 @@ use flotilla_model::ContainerId;
 use flotilla_model::Placement;
 use flotilla_model::deploy::{DeployMember, Role};
 use flotilla_model::inventory::Container;
-use flotilla_planner::deploys::{DeployJob, outcome};
+use flotilla_planner::deploys::{DeployJob, trial};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, DeployStep};
 use futures_util::future::BoxFuture;
@@ -144,7 +144,7 @@ impl Deploys {
         member: &DeployMember,
         container: &Container,
     ) -> Result<(), JobError> {
-        let Some(defect) = outcome::defect(container) else {
+        let Some(defect) = trial::defect(container) else {
             return Ok(());
         };
         tracing::warn!(name = member.replica, defect, "rolling back a deploy");

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use flotilla_model::RequestId;
 use flotilla_state::{Command, DeployStep, Refusal};
 
-use crate::{Cleanup, Core, Error, History, Rescheduler, Services};
+use crate::{Cleanup, Core, Error, History, InProgress, Rescheduler, Services};
 
-/// Replaces the containers of Compose services.
+/// Replaces the containers of Compose projects.
 #[derive(Debug)]
 pub struct Deploys {
     core: Arc<Core>,
@@ -20,6 +20,8 @@ pub struct Deploys {
     cleanup: Arc<Cleanup>,
     services: Arc<Services>,
     rescheduler: Arc<Rescheduler>,
+    /// The projects in which a create is in progress that may begin a deploy.
+    creating: InProgress<String>,
 }
 
 impl Deploys {
@@ -36,6 +38,7 @@ impl Deploys {
             cleanup: Arc::clone(cleanup),
             services: Arc::clone(services),
             rescheduler: Arc::clone(rescheduler),
+            creating: InProgress::default(),
         })
     }
 

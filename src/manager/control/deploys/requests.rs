@@ -1,19 +1,22 @@
 //! The steps that a client's requests commit during a deploy, and what their responses wait for.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::deploy::ComposeService;
-use flotilla_model::{Caller, RequestId};
-use flotilla_planner::deploys::{observed, requests};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, Placement, RequestId};
+use flotilla_planner::deploys::{membership, must_stop_for, observed, requests};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Command, DeployStep};
 
 use super::Deploys;
-use crate::Error;
 use crate::agents::stops::keep_stopped;
 use crate::engine_calls::STOP_TIMEOUT;
+use crate::{Error, Mark};
 
 /// The interval at which a request checks on the containers of its deploy, which are on several nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -23,14 +26,18 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a start waits for the outcome. The reconciler decides it earlier.
 const OUTCOME_TIMEOUT: Duration = Duration::from_hours(7);
+/// The time in which Compose notices that a job has ended.
+const JOB_POLL_TIME: Duration = Duration::from_secs(1);
+/// How long the stop of a container waits for a create, which would show that it is part of an `up`.
+const CREATE_DELAY: Duration = Duration::from_millis(500);
+/// How long a start waits until all hosts send clients to the new version.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Deploys {
     /// Waits until a project has one container for each replica. Every Compose command begins with a list, so the requests that
     /// follow are not those of a client whose deploy was rolled back. Returns the error for such a client, if it has had none yet.
     pub async fn before_list(&self, project: &str, caller: &Caller) -> Option<String> {
-        let is_stable =
-            || !requests::is_in_transition(&self.core.cluster(), caller, project, clock::now());
-        let _ = tokio::time::timeout(LIST_TIMEOUT, poll_until(POLL_INTERVAL, is_stable)).await;
+        self.notice(project, caller).await;
         let cluster = self.core.cluster();
         let mut failures = Vec::from_iter(requests::unnoticed_failures(&cluster, clock::now()));
         failures.retain(|failure| {
@@ -44,6 +51,96 @@ impl Deploys {
         failures
             .last()
             .map(|failure| requests::failure_message(failure))
+    }
+
+    /// Tells a project's deploy that no more containers will join it, and waits until it has ended if it only waited for those.
+    async fn notice(&self, project: &str, caller: &Caller) {
+        let noticed = async {
+            loop {
+                let cluster = self.core.cluster();
+                let mut members = cluster.deploys_in(project);
+                let is_swapping = cluster
+                    .deploys_in(project)
+                    .any(|(placement, member)| member.awaits_swap(&placement.name));
+                let growing = members.find(|(placement, member)| {
+                    caller.sees(placement.team.as_ref())
+                        && member.is_undecided()
+                        && !member.is_listed
+                        && !is_swapping
+                        && cluster.deploys_whole_projects()
+                });
+                if let Some((placement, _)) = growing {
+                    let step = self.step_unless_ended(placement.request, DeployStep::Notice);
+                    if let Err(error) = step.await {
+                        return self.core.log_failure::<()>(Err(error));
+                    }
+                }
+                if !self
+                    .core
+                    .view(|view| requests::is_in_transition(view, caller, project))
+                {
+                    return;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(LIST_TIMEOUT, noticed).await;
+    }
+
+    /// Ends a project's deploy now if it has passed, because a client has begun something else.
+    pub async fn conclude(&self, project: &str, caller: &Caller) {
+        let cluster = self.core.cluster();
+        let first = cluster.deploys_in(project).find(|(placement, member)| {
+            member.is_undecided() && caller.sees(placement.team.as_ref())
+        });
+        if first.is_some_and(|(_, member)| requests::has_passed(&cluster, &member.service)) {
+            self.notice(project, caller).await;
+        }
+    }
+
+    /// Waits until a container with this name can be created without harm to an earlier deploy. While the result is kept, the stop
+    /// of a container in that project waits to see whether a deploy begins.
+    pub async fn before_create(
+        &self,
+        service: &ComposeService,
+        name: &str,
+    ) -> Result<Mark<String>, Error> {
+        let mark = self.creating.mark(service.project.clone());
+        if self.core.view(|view| requests::would_kill_job(view, name)) {
+            self.wait(OUTCOME_TIMEOUT, |view| {
+                !requests::would_kill_job(view, name)
+            })
+            .await?;
+            tokio::time::sleep(JOB_POLL_TIME).await;
+        }
+        let is_released = |view: &View<'_>| !requests::is_releasing(view, service);
+        let _ = self.wait(CLEANUP_TIMEOUT, is_released).await;
+        Ok(mark)
+    }
+
+    /// Makes a container that Compose is stopping a predecessor, if that belongs to an `up` which begins a deploy.
+    pub async fn spare(&self, placement: &Placement) -> Result<(), Error> {
+        let Some(step) = self.core.view(|view| membership::spare(view, placement)) else {
+            return Ok(());
+        };
+        let DeployStep::Spare { service, .. } = &step else {
+            return Ok(());
+        };
+        let mut last_create = clock::instant();
+        let is_known = || {
+            if self.creating.contains(&service.project)
+                || self.core.view(|view| requests::is_replacing(view, service))
+            {
+                last_create = clock::instant();
+            }
+            self.core.cluster().is_deploy_growing(service)
+                || clock::instant() - last_create > CREATE_DELAY
+        };
+        let _ = tokio::time::timeout(LIST_TIMEOUT, poll_until(POLL_INTERVAL, is_known)).await;
+        match self.core.cluster().is_deploy_growing(service) {
+            true => self.step_unless_ended(placement.request, step).await,
+            false => Ok(()),
+        }
     }
 
     /// Acknowledges the stop or the removal of a predecessor. Returns once it has stopped and given up its name, as far as the
@@ -73,54 +170,72 @@ impl Deploys {
         .await
     }
 
-    /// Waits until no predecessor runs that has to stop first.
-    pub async fn until_startable(&self, service: &ComposeService) -> Result<(), Error> {
+    /// Stops the predecessors that must not run beside a container, and waits for that.
+    pub async fn until_startable(&self, container: &Container) -> Result<(), Error> {
+        let blockers = |view: &View<'_>| {
+            let all = must_stop_for(view, container).into_iter();
+            Vec::from_iter(
+                all.map(|(placement, member)| (Arc::clone(placement), member.stops_late)),
+            )
+        };
+        for (placement, is_serving) in self.core.view(blockers) {
+            if is_serving {
+                self.step_unless_ended(placement.request, DeployStep::Yield)
+                    .await?;
+            }
+        }
         self.wait(STOP_TIMEOUT, |view| {
-            !requests::has_stopping_predecessor(view, service)
+            let mut all = must_stop_for(view, container).into_iter();
+            all.all(|(it, _)| observed(view, it).is_some_and(|it| !it.state.is_up()))
         })
         .await?;
         // A keeper that has stopped one for a copy of its volume would start it again.
-        let cluster = self.core.cluster();
-        let stopped = Vec::from_iter(
-            cluster
-                .deploy_of(service)
-                .filter(|(_, member)| member.must_stop()),
-        );
-        for (placement, _) in stopped {
-            if let Some((host, id)) = self
-                .core
-                .fleet
-                .host(&placement.node)
-                .zip(placement.container)
-            {
+        for (placement, _) in self.core.view(blockers) {
+            let host = self.core.fleet.host(&placement.node);
+            if let Some((host, id)) = host.zip(placement.container) {
                 keep_stopped(&self.core, &host, id).await?;
             }
         }
         Ok(())
     }
 
-    /// Waits for the outcome of a started successor's deploy, unless the client has more successors to start.
+    /// Waits for the outcome of a started successor's deploy, unless the client has more successors to start. After a success, it
+    /// waits until new clients reach the successors, but not for the old containers to go.
     pub async fn until_decided(
         &self,
         request: RequestId,
         service: &ComposeService,
     ) -> Result<(), Error> {
-        let is_open = |view: &View<'_>| {
-            view.cluster
-                .in_deploy(request)
-                .is_some_and(|(_, member)| member.is_successor())
-        };
-        let may_continue = |view: &View<'_>| {
-            !is_open(view) || requests::has_unstarted_successor(view, service, request)
-        };
-        self.wait(OUTCOME_TIMEOUT, may_continue).await?;
-        if !self.core.view(is_open) {
-            self.until_cleaned_up(service).await;
+        self.wait(OUTCOME_TIMEOUT, |view| {
+            !requests::is_start_pending(view, service, request)
+        })
+        .await?;
+        let cluster = self.core.cluster();
+        let members = Vec::from_iter(cluster.deploy_of(service));
+        if members
+            .iter()
+            .any(|(_, it)| it.is_undecided() && !it.is_switched)
+        {
+            return Ok(());
         }
+        let term = self.core.term();
+        let networks = members.iter().flat_map(|(it, _)| &it.networks);
+        let overlays =
+            networks.filter(|id| cluster.network(**id).is_some_and(|it| it.is_overlay()));
+        let overlays = Vec::from_iter(BTreeSet::from_iter(overlays.copied()));
+        let switched = async {
+            if members.iter().any(|(it, _)| it.ingress.is_some()) {
+                term.agents.until_updated().await;
+            }
+            if !overlays.is_empty() {
+                term.networks.switches.until_updated(&overlays).await;
+            }
+        };
+        let _ = tokio::time::timeout(SWITCH_TIMEOUT, switched).await;
         Ok(())
     }
 
-    /// Waits until the outcome of a service's deploy is carried out. It is final, so the client gets it after a timeout too.
+    /// Waits until the outcome of a deploy is carried out. It is final, so the client gets it after a timeout too.
     pub async fn until_cleaned_up(&self, service: &ComposeService) {
         let _ = self
             .wait(CLEANUP_TIMEOUT, |view| {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use api_compat::images::inspect::{is_same_image, sole_platform};
 use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
+use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Caller, ContainerId, NodeId, Platform, RequestId, Tag};
@@ -75,15 +76,15 @@ impl Images {
         }
     }
 
+    /// Returns the inspect response of an image, if a node sends it in time.
+    pub async fn inspected(&self, reference: &str) -> Option<Bytes> {
+        Some(self.inspect_image(&*self.find(reference)?).await?.body)
+    }
+
     /// Returns the ports that an image exposes, such as `80/tcp`. Empty if no node responds in time.
     pub async fn exposed_by(&self, reference: &str) -> Vec<String> {
-        let Some(image) = self.find(reference) else {
-            return Vec::new();
-        };
-        let Some(reply) = self.inspect_image(&image).await else {
-            return Vec::new();
-        };
-        let Ok(inspected) = View::parse(&reply.body) else {
+        let body = self.inspected(reference).await.unwrap_or_default();
+        let Ok(inspected) = View::parse(&body) else {
             return Vec::new();
         };
         let exposed = inspected

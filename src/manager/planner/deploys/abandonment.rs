@@ -4,27 +4,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::extensions::labels;
-use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_state::{DeployStep, Participant};
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 
 use super::requests::is_hidden;
-use super::{COMPLETED, depends_on, is_hook, project_containers};
+use super::{COMPLETED, HEALTHY, awaited, is_among, is_hook, observed};
 use crate::reconcile::Progress;
 use crate::view::View;
 
-/// The condition with which a service waits for the health check of another.
-const HEALTHY: &str = "service_healthy";
 /// The longest pause between the create, stop, removal and rename of one replica. Compose sends them in a row.
 const SWAP_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 /// The longest pause after that.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
-/// The longest pause after a failure at which Compose ends, unless the dependency is optional. The ingress holds clients for longer.
-const FAILURE_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
+/// The longest pause after a failure. Compose notices it within a second, and then ends unless the dependency is optional.
+const FAILURE_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
+/// The longest pause between the response to a start and the next create, for a client that mixes them.
+const NEXT_CREATE_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 /// The interval at which a deploy records that its client has a reason to wait.
-const EXTENSION_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+const EXTENSION_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 /// The longest wait for a migration or a health check.
 const MAX_WAIT: SignedDuration = SignedDuration::from_hours(6);
 
@@ -32,48 +30,114 @@ const MAX_WAIT: SignedDuration = SignedDuration::from_hours(6);
 pub(super) fn decide(
     view: &View<'_>,
     progress: &Progress<'_>,
-    service: &ComposeService,
+    project: &[Arc<Container>],
     members: &[Participant<'_>],
 ) -> Option<DeployStep> {
     let extension = extension(view, members)?;
     let is_swapping = members
         .iter()
         .any(|(placement, member)| member.awaits_swap(&placement.name));
-    let created = members.iter().map(|(placement, _)| placement.at).max()?;
-    let is_overdue = view.now.duration_since(created) > MAX_WAIT;
+    let failure = failure(view, project, members).filter(|_| !is_swapping);
+    // After a failure, Compose does not wait for the health of what it has started.
+    let is_waiting = || match failure {
+        Some(_) => is_busy(progress, project),
+        None => is_busy(progress, project) || is_working(view, project),
+    };
     if is_creating(view, progress, members)
-        || (!is_swapping && !is_overdue && is_waiting(view, progress, service))
+        || (!is_swapping && !is_overdue(view, members) && is_waiting())
     {
         return Some(extension);
     }
-    let (timeout, pause) = if is_swapping {
-        (SWAP_TIMEOUT, pause(view, members.iter().copied()))
-    } else {
-        // The client may be busy with the project's other services.
-        (
-            if has_failure(view, service, created) {
-                FAILURE_TIMEOUT
-            } else {
-                START_TIMEOUT
-            },
-            pause(view, view.cluster.deploys_in(&service.project)),
-        )
+    let timeout = match failure {
+        Some(_) => FAILURE_TIMEOUT,
+        None if is_swapping => SWAP_TIMEOUT,
+        None => START_TIMEOUT,
     };
-    // The client could not continue while there was no leader.
-    let has_expired = pause > timeout && (progress.term_age)() > timeout.unsigned_abs();
-    has_expired.then(|| DeployStep::Fail {
-        reason: format!("it made no progress for {} seconds", timeout.as_secs()),
+    has_expired(view, progress, members, timeout).then(|| DeployStep::Fail {
+        reason: failure
+            .unwrap_or_else(|| format!("it made no progress for {} seconds", timeout.as_secs())),
+    })
+}
+
+/// Returns true if the client of a deploy whose containers have all passed is not going to add any.
+pub(super) fn has_ended(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    project: &[Arc<Container>],
+    members: &[Participant<'_>],
+) -> bool {
+    let jobs = awaited(project, COMPLETED);
+    // The client creates the dependents of a job soon after it has ended.
+    let is_recent = |finished: i64| {
+        let age = view.now.as_nanosecond() - i128::from(finished);
+        age.abs() < NEXT_CREATE_TIMEOUT.as_nanos()
+    };
+    let mut jobs = project.iter().filter(|it| is_among(it, &jobs));
+    let is_migrating = jobs.any(|job| {
+        view.is_up(job.host.id)
+            && (job.state == RunState::Running || job.since.finished.is_some_and(is_recent))
+    });
+    let is_waiting =
+        is_migrating || is_busy(progress, project) || is_creating(view, progress, members);
+    has_expired(view, progress, members, NEXT_CREATE_TIMEOUT)
+        && (!is_waiting || is_overdue(view, members))
+}
+
+/// Returns the failure at which Compose ends: that of a hook, or of a dependency of a container that it has yet to start.
+pub(super) fn failure(
+    view: &View<'_>,
+    project: &[Arc<Container>],
+    members: &[Participant<'_>],
+) -> Option<String> {
+    let successors = members.iter().filter(|(_, member)| member.is_successor());
+    let successors = successors.filter_map(|(placement, _)| observed(view, placement));
+    let began = successors.map(|it| it.created_nanos).min()?;
+    let [jobs, checked] = [COMPLETED, HEALTHY].map(|it| awaited(unstarted(project), it));
+    let has_unstarted = unstarted(project).next().is_some();
+    project.iter().find_map(|container| {
+        // Compose starts a container again that had failed before this deploy.
+        let code = container.exit_code().filter(|code| *code != 0);
+        let code = code.filter(|_| container.since.finished >= Some(began));
+        let is_checked = || is_among(container, &checked);
+        let problem = match code {
+            Some(code)
+                if is_checked()
+                    || is_among(container, &jobs)
+                    || (has_unstarted && is_hook(container)) =>
+            {
+                format!("exited with code {code}")
+            }
+            None if container.health() == "unhealthy" && is_checked() => "is unhealthy".to_owned(),
+            _ => return None,
+        };
+        // The old containers of a deploy may have been stopped.
+        (!is_hidden(view.cluster, container)).then(|| format!("{} {problem}", container.name()))
     })
 }
 
 /// Returns the step that restarts the client's time, unless that has just happened.
 pub(super) fn extension(view: &View<'_>, members: &[Participant<'_>]) -> Option<DeployStep> {
-    (pause(view, members.iter().copied()) >= EXTENSION_INTERVAL).then_some(DeployStep::Extend)
+    (pause(view, members) >= EXTENSION_INTERVAL).then_some(DeployStep::Extend)
 }
 
-fn pause<'a>(view: &View<'_>, members: impl Iterator<Item = Participant<'a>>) -> SignedDuration {
-    let last = members.map(|(_, member)| member.updated).max();
+fn pause(view: &View<'_>, members: &[Participant<'_>]) -> SignedDuration {
+    let last = members.iter().map(|(_, member)| member.updated).max();
     view.now.duration_since(last.unwrap_or(view.now))
+}
+
+fn has_expired(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    members: &[Participant<'_>],
+    timeout: SignedDuration,
+) -> bool {
+    // The client could not continue while there was no leader.
+    pause(view, members) > timeout && (progress.term_age)() > timeout.unsigned_abs()
+}
+
+fn is_overdue(view: &View<'_>, members: &[Participant<'_>]) -> bool {
+    let mut ages = members.iter().map(|(it, _)| view.now.duration_since(it.at));
+    ages.all(|age| age > MAX_WAIT)
 }
 
 /// Returns true if a client is creating a container in one of the project's networks, which may need a large image.
@@ -93,55 +157,32 @@ fn is_creating(view: &View<'_>, progress: &Progress<'_>, members: &[Participant<
     })
 }
 
-/// Returns true if Compose may be waiting for a container of the project: for a request, a hook, a migration or a health check.
-fn is_waiting(view: &View<'_>, progress: &Progress<'_>, service: &ComposeService) -> bool {
-    let containers = project_containers(view, service);
+/// Returns true during a request for one of the project's containers.
+fn is_busy(progress: &Progress<'_>, project: &[Arc<Container>]) -> bool {
+    project
+        .iter()
+        .any(|it| it.request.is_some_and(progress.is_busy))
+}
+
+/// Returns true if Compose may be waiting for a hook, a migration or a health check.
+fn is_working(view: &View<'_>, project: &[Arc<Container>]) -> bool {
+    let [jobs, checked] = [COMPLETED, HEALTHY].map(|it| awaited(unstarted(project), it));
     let is_successor = |container: &Container| {
         let found = container
             .request
             .and_then(|request| view.cluster.in_deploy(request));
         found.is_some_and(|(_, member)| member.is_successor())
     };
-    let is_working = |container: &Container| {
-        is_hook(container)
-            || is_awaited(&containers, container, COMPLETED)
-            || (container.health() == "starting"
-                && (is_successor(container) || is_awaited(&containers, container, HEALTHY)))
-    };
-    containers.iter().any(|container| {
-        container.request.is_some_and(progress.is_busy)
-            || (container.state == RunState::Running
-                && view.is_up(container.host.id)
-                && is_working(container))
+    project.iter().any(|container| {
+        let is_awaited = || is_successor(container) || is_among(container, &checked);
+        container.state == RunState::Running
+            && view.is_up(container.host.id)
+            && ((container.health() == "starting" && is_awaited())
+                || is_among(container, &jobs)
+                || is_hook(container))
     })
 }
 
-/// Returns true if a dependency in the project has failed, or another of its services was rolled back after `since`.
-fn has_failure(view: &View<'_>, service: &ComposeService, since: Timestamp) -> bool {
-    let containers = project_containers(view, service);
-    let has_failed = |container: &Arc<Container>| {
-        let has_error = container.exit_code().is_some_and(|code| code != 0);
-        (has_error && is_awaited(&containers, container, COMPLETED))
-            || ((has_error || container.health() == "unhealthy")
-                && is_awaited(&containers, container, HEALTHY))
-    };
-    // The old containers of a deploy may have been stopped.
-    let mut listed = containers
-        .iter()
-        .filter(|container| !is_hidden(view.cluster, container));
-    listed.any(has_failed)
-        || view.cluster.failed_deploys().iter().any(|failure| {
-            failure.at > since
-                && (&failure.service.project, &failure.service.team)
-                    == (&service.project, &service.team)
-        })
-}
-
-/// Returns true if a container of the project that has not started depends on this one.
-fn is_awaited(project: &[Arc<Container>], container: &Container, condition: &str) -> bool {
-    let name = container.label(labels::COMPOSE_SERVICE).unwrap_or_default();
-    let mut unstarted = project
-        .iter()
-        .filter(|other| other.state == RunState::Created);
-    unstarted.any(|other| depends_on(other, &name, condition))
+fn unstarted(project: &[Arc<Container>]) -> impl Iterator<Item = &Arc<Container>> {
+    project.iter().filter(|it| it.state == RunState::Created)
 }

@@ -3,28 +3,40 @@
 use std::collections::BTreeSet;
 
 use api_compat::containers::compose;
-use api_compat::containers::create::{Create, PortChoice};
-use api_compat::extensions::{labels, update_order};
+use api_compat::containers::create::Create;
+use api_compat::containers::start_checks::{self, StartChecks};
+use api_compat::extensions::labels;
+use api_compat::extensions::update_order::{self, Order};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use api_compat::swarm::service_spec::UpdateOrder;
 use flotilla_model::deploy::{ComposeService, NewSuccessor};
-use flotilla_model::inventory::Container;
-use flotilla_model::{BlobId, NodeId, Placement, PortOrigin, RequestId};
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{BlobId, NodeId, Placement, RequestId, TeamName};
 use flotilla_state::Reservation;
 
 use super::{
-    COMPLETED, depends_on, observed, project_containers, requests, running_replicas, version,
+    COMPLETED, awaited, default_order, depends_on, is_deployed_whole, observed, overlap,
+    project_containers, requests, restarts_with_dependency, running_replicas, version,
 };
+use crate::routing::conflicts;
 use crate::scheduler::successor::predecessor_in;
-use crate::scheduler::{Choice, CreateInput, Random, Scheduler, Unplaceable, node_claims};
+use crate::scheduler::{
+    Choice, CreateInput, Random, Scheduler, Unplaceable, ingress_of, node_claims,
+};
 use crate::view::{Image, View};
 
-/// A container's request to start before the one that it replaces stops.
+/// How a new replica of a Compose service takes part in a deploy, if it joins one.
 #[derive(Debug)]
-pub struct StartFirst {
-    /// Why its create body does not allow that.
-    obstacle: Option<String>,
+pub struct Update {
+    service: ComposeService,
+    pub(super) order: Order,
+    /// The targets of its writable mounts.
+    pub(super) writes: Vec<String>,
+    /// Why else its create body allows no overlap.
+    pub(super) obstacle: Option<String>,
+    /// The paths that its image declares as volumes, if they are known.
+    declared: Option<Vec<String>>,
+    start_checks: Option<StartChecks>,
 }
 
 /// The decision about a client's new container.
@@ -38,21 +50,80 @@ pub struct Placed {
     pub warning: Option<String>,
 }
 
-impl StartFirst {
-    /// Returns `None` unless the container's label or the cluster's setting asks for this order.
+impl Update {
+    /// Returns `None` unless the container or another service of its project starts first.
     pub(crate) fn read(
         view: &View<'_>,
         body: Json<'_>,
         wanted: &Create<'_>,
+        team: Option<&TeamName>,
     ) -> Result<Option<Self>, ApiError> {
-        let order = update_order::read(wanted)?;
-        let is_wanted = order.map_or(view.policy().updates_start_first, |order| {
-            order == UpdateOrder::StartFirst
-        });
-        let applies = is_wanted && !compose::is_one_off(|name| wanted.label(name));
+        let label = |name: &str| wanted.label(name);
+        let order = update_order::read(label)?.unwrap_or(default_order(view));
+        let names = label(labels::COMPOSE_PROJECT).zip(label(labels::COMPOSE_SERVICE));
+        let Some((project, name)) = names.filter(|_| !compose::is_one_off(label)) else {
+            return Ok(None);
+        };
+        let service = ComposeService {
+            project: project.to_owned(),
+            name: name.to_owned(),
+            team: team.cloned(),
+        };
+        // A container that uses another one's namespaces or volumes could not start again after that one has been replaced.
+        let applies = order != Order::StopFirst
+            || (wanted.needs.is_empty() && is_deployed_whole(view, &service));
         Ok(applies.then(|| Self {
+            service,
+            order,
+            writes: update_order::writable_mounts(body),
             obstacle: update_order::obstacle(body, wanted),
+            declared: None,
+            start_checks: None,
         }))
+    }
+
+    /// Returns the container's service.
+    pub const fn service(&self) -> &ComposeService {
+        &self.service
+    }
+
+    /// Adds what follows from the inspect response of the container's image.
+    pub fn read_image(&mut self, body: Json<'_>, inspected: &[u8]) {
+        if let Some(config) = Json::parse(inspected).ok().and_then(|it| it.get("Config")) {
+            let volumes = config.get("Volumes");
+            let paths = volumes.iter().flat_map(Json::members);
+            self.declared = Some(paths.map(|it| it.key.into_owned()).collect());
+            self.start_checks = StartChecks::faster(body, config);
+        }
+    }
+
+    /// Returns true unless the image is known to declare no volume at, above or below this path.
+    pub(super) fn may_declare(&self, target: &str) -> bool {
+        let target = std::path::Path::new(target);
+        let overlaps = |path: &String| {
+            target.starts_with(path) || std::path::Path::new(path).starts_with(target)
+        };
+        self.declared
+            .as_ref()
+            .is_none_or(|all| all.iter().any(overlaps))
+    }
+}
+
+/// Returns the body for a container's engine. That of a successor has frequent health checks until the first one succeeds.
+pub fn with_start_checks(
+    view: &View<'_>,
+    input: &CreateInput<'_>,
+    request: RequestId,
+    body: Vec<u8>,
+) -> Vec<u8> {
+    let checks = || {
+        let (placement, _) = view.cluster.in_deploy(request)?;
+        let version = view.inventory.node(placement.node)?.facts.window.max;
+        (input.update?.start_checks).filter(|_| version.min(input.version) >= start_checks::SINCE)
+    };
+    match checks() {
+        Some(checks) => checks.apply(body),
+        None => body,
     }
 }
 
@@ -85,8 +156,12 @@ impl Scheduler {
                 })
             };
         check_replaced_exists(view, input)?;
-        let Some(new) = successor(view, input) else {
+        let Some((update, new)) = input.update.zip(successor(view, input)) else {
             return Ok(place(input, None)?.with_warning(no_rollback_warning(view, input)));
+        };
+        let input = &CreateInput {
+            takes_over: view.cluster.deploys_whole_projects(),
+            ..input.clone()
         };
         let Some(replaced) = new
             .replaces
@@ -94,6 +169,15 @@ impl Scheduler {
         else {
             return place(input, Some(new));
         };
+        let own_data = overlap::own_data(view, &new.service, update, replaced);
+        let stopping = NewSuccessor {
+            stops_first: true,
+            has_own_data: own_data.is_some() && view.cluster.deploys_whole_projects(),
+            ..new.clone()
+        };
+        if update.order == Order::StopFirst {
+            return place(input, Some(stopping));
+        }
         // The successor of an unfinished deploy has no clients, and the client removes it at once.
         let keeps_replaced = replaced
             .deploy
@@ -103,7 +187,13 @@ impl Scheduler {
             keeps_replaced,
             ..input.clone()
         };
-        let why = match obstacle(view, &beside, replaced) {
+        let of_data = own_data.map(|target| {
+            format!(
+                "both could write to {target}. If they may, set the label {}=overlap",
+                labels::UPDATE
+            )
+        });
+        let why = match overlap::obstacle(view, &beside, replaced).or(of_data) {
             Some(why) => why,
             None => match place(&beside, Some(new.clone())) {
                 Ok(placed) => {
@@ -116,14 +206,12 @@ impl Scheduler {
             "{} stops before its successor starts, because {why}",
             new.replica
         );
-        let placed = place(
-            input,
-            Some(NewSuccessor {
-                stops_first: true,
-                ..new
-            }),
-        )?;
-        Ok(placed.with_warning(Some(warning)))
+        let late = NewSuccessor {
+            stops_late: view.cluster.deploys_whole_projects()
+                && !is_stopped_for_dependency(view, input, replaced),
+            ..stopping
+        };
+        Ok(place(input, Some(late))?.with_warning(Some(warning)))
     }
 }
 
@@ -139,7 +227,7 @@ impl Placed {
 
 /// Returns the warning for a service that was stopped before its update. Compose does that when a network changes.
 fn no_rollback_warning(view: &View<'_>, input: &CreateInput<'_>) -> Option<String> {
-    input.start_first?;
+    input.update.filter(|it| it.order != Order::StopFirst)?;
     let replaced = view.replaced(input)?;
     was_stopped(observed(view, &replaced)?).then(|| {
         format!(
@@ -158,8 +246,8 @@ fn bridge_warning(
 ) -> Option<String> {
     if view
         .cluster
-        .deploy_of(service)
-        .any(|(_, member)| member.is_undecided())
+        .undecided_with(service)
+        .any(|(_, member)| member.service == *service)
     {
         return None;
     }
@@ -182,46 +270,45 @@ fn check_replaced_exists(view: &View<'_>, input: &CreateInput<'_>) -> Result<(),
     {
         Some(failure) => Err(Unplaceable::Conflict(format!(
             "an earlier update of {} has just been rolled back: run the command again",
-            failure.service.name
+            failure.service.project
         ))),
         None => Ok(()),
     }
 }
 
-/// Returns how the container joins a deploy. There is none for a job, or for a service that has nothing running.
+/// Returns how the container joins a deploy. There is none for a job, or for a service that has only stopped containers.
 fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
-    input.start_first?;
+    let service = &input.update?.service;
     let wanted = input.wanted;
     let name = input.name.as_deref()?;
-    let service = ComposeService {
-        project: wanted.label(labels::COMPOSE_PROJECT)?.to_owned(),
-        name: wanted.label(labels::COMPOSE_SERVICE)?.to_owned(),
-        team: input.caller.team.clone(),
-    };
-    if project_containers(view, &service)
-        .iter()
-        .any(|other| depends_on(other, &service.name, COMPLETED))
-    {
+    if awaited(&project_containers(view, service), COMPLETED).contains(&service.name) {
         return None;
     }
-    let running = running_replicas(view, &service);
+    let running = running_replicas(view, service);
     let is_underway = view
         .cluster
-        .deploy_of(&service)
-        .any(|(_, member)| !member.is_retired());
+        .deploy_of(service)
+        .any(|(_, member)| member.service == *service && !member.is_retired());
+    let added = |replica: &str| NewSuccessor {
+        stopped_dependents: stopped_dependents(view, service),
+        service: service.clone(),
+        replica: replica.to_owned(),
+        replaces: None,
+        is_replaced_running: false,
+        stops_first: false,
+        stops_late: false,
+        has_own_data: false,
+    };
     let Some(short_id) = predecessor_in(name) else {
         let own = version(|label| wanted.label(label).map(str::to_owned));
         let is_new_version = running
             .iter()
             .any(|other| version(|label| other.label(label)) != own);
-        return (is_underway || is_new_version).then(|| NewSuccessor {
-            stopped_dependents: stopped_dependents(view, &service),
-            service,
-            replica: name.to_owned(),
-            replaces: None,
-            is_replaced_running: false,
-            stops_first: false,
-        });
+        let joins = is_underway
+            || is_new_version
+            || view.cluster.is_deploy_growing(service)
+            || takes_over(view, input);
+        return joins.then(|| added(name));
     };
     // The container may have been rescheduled since the client listed it.
     let replaced = view
@@ -243,56 +330,25 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
         return None;
     }
     Some(NewSuccessor {
-        stopped_dependents: stopped_dependents(view, &service),
-        service,
-        replica: name.split_once('_')?.1.to_owned(),
         replaces: Some(replaced.request),
         is_replaced_running,
-        stops_first: false,
+        ..added(name.split_once('_')?.1)
     })
 }
 
-/// Returns why the container cannot run beside the one that it replaces, whatever the nodes' capacity.
-fn obstacle(view: &View<'_>, input: &CreateInput<'_>, replaced: &Placement) -> Option<String> {
-    if let Some(why) = &input.start_first?.obstacle {
-        return Some(why.clone());
-    }
-    if is_stopped_for_dependency(view, input, replaced) {
-        return Some("it restarts with a service that it depends on".to_owned());
-    }
-    if replaced.if_lost.exclusive.is_some() {
-        return Some("it is exclusive".to_owned());
-    }
-    let held = replaced
-        .ports
-        .iter()
-        .filter(|claim| claim.origin != PortOrigin::Backend);
-    let mut held = held.map(|claim| claim.substitutes.unwrap_or(claim.port.number));
-    let is_wanted = |number: &u16| {
-        let mut of_ingress = input.ingress.iter().flat_map(|request| &request.ports);
-        of_ingress.any(|port| port.published == *number)
-            || input
-                .wanted
-                .host_ports
-                .iter()
-                .any(|binding| match binding.wanted {
-                    PortChoice::Number(wanted) => wanted == *number,
-                    PortChoice::Range(first, last) => (first..=last).contains(number),
-                    PortChoice::Random => false,
-                })
-    };
-    if let Some(number) = held.find(is_wanted) {
-        return Some(format!("both would need host port {number}"));
-    }
-    let quota = view
-        .cluster
-        .check_quota(input.caller.team.as_ref(), view.claim(input.wanted));
-    (input.keeps_replaced && quota.is_err())
-        .then(|| "the team's quota is too small for both".to_owned())
+/// Returns true if the container wants a route or port that another service of its project has served. The same command may
+/// remove that service, or give it other routes.
+fn takes_over(view: &View<'_>, input: &CreateInput<'_>) -> bool {
+    let team = input.caller.team.as_ref();
+    let ingress = ingress_of(input).filter(|_| view.cluster.deploys_whole_projects());
+    ingress.is_some_and(|ingress| {
+        conflicts::rivals(view.cluster, team, &ingress)
+            .any(|(other, _)| observed(view, other).is_some_and(|it| it.state != RunState::Created))
+    })
 }
 
 /// Returns true if Compose has stopped the container already, as it does for `restart: true` in `depends_on`.
-fn is_stopped_for_dependency(
+pub(super) fn is_stopped_for_dependency(
     view: &View<'_>,
     input: &CreateInput<'_>,
     replaced: &Placement,
@@ -301,9 +357,7 @@ fn is_stopped_for_dependency(
         .wanted
         .label(labels::COMPOSE_DEPENDS_ON)
         .unwrap_or_default();
-    dependencies
-        .split(',')
-        .any(|dependency| dependency.ends_with(":true"))
+    restarts_with_dependency(dependencies)
         && observed(view, replaced).is_some_and(|container| was_stopped(container))
 }
 

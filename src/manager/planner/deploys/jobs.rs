@@ -15,6 +15,8 @@ use crate::view::View;
 
 /// The interval at which a container is reconciled during a deploy, because it depends on other containers and on the time.
 const REQUEUE_DELAY: Duration = Duration::from_millis(250);
+/// The same for a container that only waits for the outcome. It has to stand for the deploy if another one leaves.
+const IDLE_REQUEUE_DELAY: Duration = Duration::from_secs(2);
 
 /// What a deploy does with one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,14 +59,18 @@ pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec
         };
     }
     // One container stands for the whole deploy.
-    let first = view
-        .cluster
-        .deploy_of(&member.service)
-        .find(|(_, other)| other.is_undecided());
-    if first.is_some_and(|(first, _)| first.request == placement.request) {
+    let first = view.cluster.undecided_with(&member.service).next();
+    let is_first = first.is_some_and(|(first, _)| first.request == placement.request);
+    let is_idle = member.is_undecided() && !member.must_stop() && !is_first;
+    if is_first {
         actions.extend(outcome::decide(view, progress, &member.service));
     }
-    actions.push(Action::Requeue(REQUEUE_DELAY));
+    actions.push(Action::Requeue(
+        match is_idle && !(progress.is_busy)(placement.request) {
+            true => IDLE_REQUEUE_DELAY,
+            false => REQUEUE_DELAY,
+        },
+    ));
     actions
 }
 
@@ -141,7 +147,12 @@ fn on_lost_node(view: &View<'_>, placement: &Placement, member: &DeployMember) -
     };
     match member.role {
         // The engine removes it when its node returns.
-        Role::Retired { .. } if is_off || !placement.needs_fencing() || is_restored_here() => {
+        Role::Retired { .. }
+            if is_off
+                || !member.stops_first
+                || !placement.needs_fencing()
+                || is_restored_here() =>
+        {
             let hide = placement.container.map(Action::Reclassify);
             [Action::Commit(Command::Remove { request })]
                 .into_iter()
@@ -151,7 +162,7 @@ fn on_lost_node(view: &View<'_>, placement: &Placement, member: &DeployMember) -
         Role::Restored { must_start: false } => vec![commit(DeployStep::Leave, placement)],
         // Only a container that holds resources is rescheduled.
         Role::Restored { .. }
-            if !placement.holds_resources && !has_failed_successor(view, member) =>
+            if !placement.holds_resources && !has_failed_successor(view, placement, member) =>
         {
             vec![Action::Commit(Command::AcquireResources {
                 request,
@@ -166,15 +177,20 @@ fn on_lost_node(view: &View<'_>, placement: &Placement, member: &DeployMember) -
 /// successor before it becomes ready.
 pub(crate) fn waits_for_successor(view: &View<'_>, placement: &Placement) -> bool {
     placement.deploy.as_ref().is_some_and(|member| {
-        let may_run =
-            || has_failed_successor(view, member) || !view.cluster.is_ready(placement.node);
+        let may_run = || {
+            has_failed_successor(view, placement, member) || !view.cluster.is_ready(placement.node)
+        };
         member.must_stop() || (member.role == Role::Restored { must_start: true } && may_run())
     })
 }
 
-fn has_failed_successor(view: &View<'_>, member: &DeployMember) -> bool {
-    let mut others = view.cluster.deploy_of(&member.service);
-    others.any(|(_, other)| other.role == Role::Retired { has_failed: true })
+/// Returns true while a container of the new version exists that is of the same service, or on the same node, where it may have
+/// the same data or ports.
+fn has_failed_successor(view: &View<'_>, placement: &Placement, member: &DeployMember) -> bool {
+    view.cluster.deploy_of(&member.service).any(|(new, other)| {
+        other.role == Role::Retired { has_failed: true }
+            && (other.service == member.service || new.node == placement.node)
+    })
 }
 
 fn run(job: DeployJob, container: &Container) -> Action {

@@ -1,10 +1,13 @@
-//! Replaces the containers of a Compose service as a whole, behind the stock client. See `docs/development/architecture/deploys.md`.
+//! Replaces the containers of a Compose project as a whole, behind the stock client. See `docs/development/architecture/deploys.md`.
 //!
 //! | module | decides |
 //! | --- | --- |
 //! | [`keys`] | which labels a service's `deploy:` section stands for |
-//! | `admission` | whether a new container joins a deploy, and whether it can run beside its predecessor |
+//! | `admission` | whether a new container joins a deploy |
+//! | `overlap` | whether it can run beside its predecessor, and when that stops otherwise |
+//! | [`membership`] | which other containers join or leave |
 //! | [`requests`] | what a client's request means during a deploy |
+//! | [`trial`] | whether one new container is good |
 //! | [`outcome`] | whether a deploy has succeeded or failed |
 //! | `abandonment` | whether its client has gone |
 //! | `jobs` | what the engines have to do for each role |
@@ -13,8 +16,11 @@ mod abandonment;
 mod admission;
 mod jobs;
 pub mod keys;
+pub mod membership;
 pub mod outcome;
+mod overlap;
 pub mod requests;
+pub mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +28,7 @@ use std::sync::Arc;
 use api_compat::containers::compose;
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
+use api_compat::extensions::update_order::{self, Order};
 use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::Container;
 use flotilla_model::revision::ProjectKey;
@@ -30,12 +37,15 @@ use flotilla_model::{NodeId, Placement, TeamName};
 use crate::view::View;
 
 pub(crate) use admission::was_stopped;
-pub use admission::{Placed, StartFirst};
+pub use admission::{Placed, Update, with_start_checks};
 pub use jobs::DeployJob;
 pub(crate) use jobs::{actions, rename, waits_for_successor};
+pub use overlap::must_stop_for;
 
 /// The condition with which a service waits for a job, such as a migration.
 const COMPLETED: &str = "service_completed_successfully";
+/// The condition with which a service waits for the health check of another.
+const HEALTHY: &str = "service_healthy";
 
 /// The labels by which Compose tells whether a container is up to date.
 type Version = [Option<String>; 2];
@@ -68,6 +78,42 @@ pub fn nodes_of_replicas(
         .collect()
 }
 
+/// Returns the service of a container that Compose has created as a replica or for a hook.
+pub fn service_of(view: &View<'_>, container: &Container) -> Option<ComposeService> {
+    let placement = view.placement_of(container)?;
+    let is_run = compose::is_one_off(|name| container.label(name)) && !is_hook(container);
+    (!is_run && !placement.belongs_to_task()).then_some(ComposeService {
+        project: container.label(labels::COMPOSE_PROJECT)?,
+        name: container.label(labels::COMPOSE_SERVICE)?,
+        team: placement.team.clone(),
+    })
+}
+
+/// Returns true if a service's project changes as a whole, because one of its running services starts first.
+pub fn is_deployed_whole(view: &View<'_>, service: &ComposeService) -> bool {
+    let starts_first = |container: &Arc<Container>| {
+        container.state.is_up()
+            && is_replica(container)
+            && order_of(view, container) != Order::StopFirst
+    };
+    view.cluster.deploys_whole_projects()
+        && (view.cluster.undecided_with(service).next().is_some()
+            || project_containers(view, service).iter().any(starts_first))
+}
+
+/// Returns the order of a container whose labels name none.
+fn default_order(view: &View<'_>) -> Order {
+    match view.policy().updates_start_first {
+        true => Order::StartFirst,
+        false => Order::StopFirst,
+    }
+}
+
+fn order_of(view: &View<'_>, container: &Container) -> Order {
+    let own = update_order::read(|name| container.label(name));
+    own.ok().flatten().unwrap_or(default_order(view))
+}
+
 /// Returns a placement's container, unless the observation may be outdated.
 pub fn observed<'a>(view: &View<'a>, placement: &Placement) -> Option<&'a Arc<Container>> {
     let container = view.inventory.get(&placement.container?)?;
@@ -90,11 +136,9 @@ fn project_containers(view: &View<'_>, service: &ComposeService) -> Vec<Arc<Cont
 fn running_replicas(view: &View<'_>, service: &ComposeService) -> Vec<Arc<Container>> {
     let mut all = project_containers(view, service);
     all.retain(|container| {
-        let label = |name: &str| container.label(name);
         container.state.is_up()
-            && label(labels::COMPOSE_SERVICE).as_ref() == Some(&service.name)
-            && !compose::is_one_off(label)
-            && !is_hook(container)
+            && container.label(labels::COMPOSE_SERVICE).as_ref() == Some(&service.name)
+            && is_replica(container)
     });
     all
 }
@@ -109,35 +153,57 @@ pub(crate) fn services_and_jobs(
     view: &View<'_>,
     project: &ProjectKey,
 ) -> (Vec<Arc<Container>>, BTreeSet<String>) {
-    let any = ComposeService {
-        project: project.name.clone(),
-        name: String::new(),
-        team: project.team.clone(),
-    };
-    let mut all = project_containers(view, &any);
-    all.retain(|container| {
-        container.superseded.is_none()
-            && !is_hook(container)
-            && !compose::is_one_off(|name| container.label(name))
-    });
-    let lists: BTreeSet<_> = all
-        .iter()
-        .filter_map(|container| container.label(labels::COMPOSE_DEPENDS_ON))
-        .collect();
-    let dependencies = lists
-        .iter()
-        .flat_map(|list| list.split(','))
-        .filter_map(|dependency| dependency.split_once(':'));
-    let jobs: BTreeSet<_> = dependencies
-        .filter(|(_, condition)| condition.starts_with(COMPLETED))
-        .map(|(service, _)| service.to_owned())
-        .collect();
+    let mut all = project_containers(view, &any_service(project));
+    all.retain(|container| container.superseded.is_none() && is_replica(container));
+    let jobs = awaited(&all, COMPLETED);
     all.retain(|container| {
         container
             .label(labels::COMPOSE_SERVICE)
             .is_some_and(|service| !jobs.contains(&service))
     });
     (all, jobs)
+}
+
+/// Returns a service without a name, which stands for its project.
+pub(crate) fn any_service(project: &ProjectKey) -> ComposeService {
+    ComposeService {
+        project: project.name.clone(),
+        name: String::new(),
+        team: project.team.clone(),
+    }
+}
+
+/// Returns the services for which some of these containers wait with this condition.
+fn awaited<'a>(
+    containers: impl IntoIterator<Item = &'a Arc<Container>>,
+    condition: &str,
+) -> BTreeSet<String> {
+    let lists: BTreeSet<_> = containers
+        .into_iter()
+        .filter_map(|container| container.label(labels::COMPOSE_DEPENDS_ON))
+        .collect();
+    let dependencies = lists.iter().flat_map(|list| list.split(','));
+    dependencies
+        .filter_map(|dependency| dependency.split_once(':'))
+        .filter(|(_, rest)| rest.starts_with(condition))
+        .map(|(service, _)| service.to_owned())
+        .collect()
+}
+
+/// Returns true if a container belongs to one of these services.
+fn is_among(container: &Container, services: &BTreeSet<String>) -> bool {
+    !services.is_empty()
+        && (container.label(labels::COMPOSE_SERVICE)).is_some_and(|name| services.contains(&name))
+}
+
+/// Returns false for a container of `docker compose run` or of a hook.
+fn is_replica(container: &Container) -> bool {
+    !is_hook(container) && !compose::is_one_off(|name| container.label(name))
+}
+
+/// Returns true if Compose stops a container when it replaces one of its dependencies.
+fn restarts_with_dependency(depends_on: &str) -> bool {
+    depends_on.split(',').any(|it| it.ends_with(":true"))
 }
 
 /// Returns true for a container of a project that runs a hook. Compose 5.5.0 marks it only by leaving out the hash.

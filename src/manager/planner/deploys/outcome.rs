@@ -1,98 +1,105 @@
 //! Decides whether a deploy has succeeded or failed.
 //!
-//! **Invariant**: a deploy succeeds only if all its successors are observed to be healthy at the same time.
+//! **Invariant**: a deploy succeeds only if all its successors have been observed to be healthy at the same time.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api_compat::extensions::labels;
+use api_compat::extensions::update_order::Order;
 use api_compat::json::view::View as Json;
-use flotilla_model::Placement;
 use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::history::LogLine;
-use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Placement, RequestId};
 use flotilla_state::{Command, DeployStep, Participant};
-use jiff::SignedDuration;
 
-use super::{DeployJob, Version, abandonment, observed, running_replicas, version};
+use super::trial::{self, Trial};
+use super::{
+    DeployJob, HEALTHY, Version, abandonment, awaited, is_replica, membership, observed, order_of,
+    project_containers, version,
+};
 use crate::history::failed_tasks::last_lines;
 use crate::reconcile::{Action, Job, Progress};
+use crate::routing::conflicts;
 use crate::view::View;
 
-/// How long a successor without a health check has to run.
-pub(crate) const TRIAL_TIME: SignedDuration = SignedDuration::from_secs(5);
 /// The size limit for the log, and for the output of a health check, in the reason for a failure.
 const MAX_OUTPUT_BYTES: usize = 2048;
 
-/// Returns the next action for the deploy of a service, while its outcome is open.
+/// Returns the next action for the deploy that a service is in, while its outcome is open.
 pub(super) fn decide(
     view: &View<'_>,
     progress: &Progress<'_>,
     service: &ComposeService,
 ) -> Option<Action> {
-    let members: Vec<_> = view
-        .cluster
-        .deploy_of(service)
-        .filter(|(_, member)| member.is_undecided())
-        .collect();
-    let request = members.first()?.0.request;
-    let commit = |step| Action::Commit(Command::StepDeploy { request, step });
+    let members = Vec::from_iter(view.cluster.undecided_with(service));
+    let first = members.first()?.0.request;
+    let commit = |request, step| Action::Commit(Command::StepDeploy { request, step });
+    let project = project_containers(view, service);
+    if let Some((request, step)) = membership::change(view, progress, &project, &members) {
+        return Some(commit(request, step));
+    }
     // A request that is on its way to an engine could undo a rollback.
     let is_changing = members.iter().any(|(placement, member)| {
         let is_running = observed(view, placement).is_some_and(|container| container.state.is_up());
         (progress.is_busy)(placement.request) || (member.must_stop() && is_running)
     });
     if is_changing {
-        return abandonment::extension(view, &members).map(commit);
+        return Some(commit(first, abandonment::extension(view, &members)?));
     }
-    let mut observed = successors(&members).filter_map(|(placement, _)| observed(view, placement));
-    if let Some(broken) = observed.find(|container| defect(container).is_some()) {
-        return Some(Action::Run(
-            broken.host.id,
-            Job::Deploy(DeployJob::Fail, broken.id),
-        ));
-    }
-    if let Some(reason) = lost_successor(view, &members) {
-        return Some(commit(DeployStep::Fail { reason }));
-    }
-    let is_swapped = !members
-        .iter()
-        .any(|(placement, member)| member.awaits_swap(&placement.name));
-    if !is_swapped
-        || !successors(&members).all(|(placement, member)| is_ready(view, placement, member))
-    {
-        return abandonment::decide(view, progress, service, &members).map(commit);
-    }
-    Some(commit(match missed_replica(view, service, &members) {
+    let is_growing = view.cluster.is_deploy_growing(service);
+    let finish = || match missed_replica(view, &project, &members) {
         Some(name) => DeployStep::Fail {
             reason: format!("{name} was not replaced"),
         },
         None => DeployStep::Succeed {
-            successors: successors(&members)
-                .map(|(placement, _)| placement.request)
-                .collect(),
+            successors: successors(&members),
         },
-    }))
-}
-
-/// Returns what is wrong with a successor, as the end of a sentence about it.
-pub fn defect(container: &Container) -> Option<String> {
-    let has_exited = match container.state {
-        RunState::Created => false,
-        // Its restart policy may have started it again.
-        RunState::Running => container.since.finished.is_some(),
-        state => !state.is_paused(),
     };
-    if !has_exited {
-        return (container.health() == "unhealthy").then(|| "is unhealthy".to_owned());
+    // The client has been told of the success, so only a further service can still fail.
+    if members.iter().all(|(_, member)| member.is_switched) {
+        let has_ended = !is_growing || abandonment::has_ended(view, progress, &project, &members);
+        return has_ended.then(|| commit(first, finish()));
     }
-    if container
-        .details
-        .as_ref()
-        .is_some_and(|details| details.oom_killed)
+
+    let mut services = BTreeMap::<_, Vec<_>>::new();
+    for participant in &members {
+        let own = services.entry(&*participant.1.service.name).or_default();
+        own.push(*participant);
+    }
+    let (ready, waiting): (Vec<_>, Vec<_>) = services.values().partition(|it| is_ready(view, it));
+    let may_keep = view.cluster.deploys_whole_projects();
+    if let Some(own) = ready.iter().find(|own| may_keep && has_own_data(own))
+        && missed_replica(view, &project, own).is_none()
     {
-        return Some("ran out of memory".to_owned());
+        let successors = successors(own);
+        return Some(commit(own[0].0.request, DeployStep::Keep { successors }));
     }
-    Some(container.exit_code().map_or_else(
-        || "exited".to_owned(),
-        |code| format!("exited with code {code}"),
-    ))
+    let broken = members
+        .iter()
+        .find(|it| judge(view, it) == Some(Trial::Failed));
+    if let Some(broken) = broken.and_then(|(placement, _)| observed(view, placement))
+        && !waiting.iter().any(|own| is_about_to_be_kept(view, own))
+    {
+        let job = Job::Deploy(DeployJob::Fail, broken.id);
+        return Some(Action::Run(broken.host.id, job));
+    }
+    if let Some(reason) = lost_successor(view, &members) {
+        return Some(commit(first, DeployStep::Fail { reason }));
+    }
+    let step = if !waiting.is_empty() {
+        early_switch(view, &ready, &waiting)
+            .or_else(|| abandonment::decide(view, progress, &project, &members))?
+    } else if let Some(reason) = taken_route(view, &members) {
+        DeployStep::Fail { reason }
+    } else if is_growing {
+        let successors = successors(&members);
+        DeployStep::Switch { successors }
+    } else {
+        finish()
+    };
+    Some(commit(first, step))
 }
 
 /// Adds the output of a failed health check and the last log lines to the reason for a failure. Takes the engine's responses,
@@ -124,30 +131,90 @@ pub fn with_output(mut reason: String, inspect: Option<&[u8]>, log: Option<&[u8]
     reason
 }
 
-fn successors<'a>(members: &[Participant<'a>]) -> impl Iterator<Item = Participant<'a>> {
-    members
-        .iter()
-        .copied()
-        .filter(|(_, member)| member.is_successor())
+fn successors(members: &[Participant<'_>]) -> BTreeSet<RequestId> {
+    let successors = members.iter().filter(|(_, member)| member.is_successor());
+    successors.map(|(placement, _)| placement.request).collect()
 }
 
-fn is_ready(view: &View<'_>, placement: &Placement, member: &DeployMember) -> bool {
-    let (
-        Role::Successor {
-            running_since: Some(since),
-        },
-        Some(container),
-    ) = (member.role, observed(view, placement))
-    else {
-        return false;
+/// Judges a member, if it is a successor.
+fn judge(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Trial> {
+    let Role::Successor { running_since } = member.role else {
+        return None;
     };
-    let has_passed = match container.health() {
-        "healthy" => true,
-        "none" => view.now.duration_since(since) >= TRIAL_TIME,
-        _ => false,
+    let Some(container) = observed(view, placement) else {
+        return Some(Trial::Waiting);
     };
-    // Before its first inspect, it is unknown whether it has restarted.
-    has_passed && container.state == RunState::Running && container.details.is_some()
+    let may_complete = !container.state.is_up()
+        && !placement.if_lost.restarts
+        && (order_of(view, container) == Order::StopFirst
+            || container.label(labels::COMPOSE_REPLACE).is_none());
+    let age = running_since.map(|since| view.now.duration_since(since));
+    Some(trial::judge(container, age, may_complete))
+}
+
+/// Returns true if the client has replaced the containers of a service, and all new ones are good.
+fn is_ready(view: &View<'_>, service: &[Participant<'_>]) -> bool {
+    service.iter().all(|participant @ (placement, member)| {
+        !member.awaits_swap(&placement.name)
+            && judge(view, participant).is_none_or(|trial| trial == Trial::Passed)
+    })
+}
+
+fn has_own_data(service: &[Participant<'_>]) -> bool {
+    let mut successors = service.iter().filter(|(_, member)| member.is_successor());
+    successors.any(|(_, member)| member.has_own_data)
+}
+
+/// Returns true for a service with its own data whose trial ends within seconds, because it has no health check. Its old version
+/// must not get that data only because another service was quicker to fail.
+fn is_about_to_be_kept(view: &View<'_>, service: &[Participant<'_>]) -> bool {
+    let mut successors = service.iter().filter(|(_, member)| member.is_successor());
+    has_own_data(service)
+        && successors.all(|participant @ (placement, member)| {
+            member.is_on_trial()
+                && judge(view, participant) != Some(Trial::Failed)
+                && observed(view, placement)
+                    .is_some_and(|it| it.health() == "none" && !it.state.is_paused())
+        })
+}
+
+/// Gives their clients to the services whose health others wait for, because those may need the new version to become healthy.
+/// A service whose routes change waits for the others, which may be taking them over.
+fn early_switch(
+    view: &View<'_>,
+    ready: &[&Vec<Participant<'_>>],
+    waiting: &[&Vec<Participant<'_>>],
+) -> Option<DeployStep> {
+    let dependents = waiting.iter().copied().flatten();
+    let dependents = dependents.filter(|(_, member)| member.is_successor());
+    let needed = awaited(dependents.filter_map(|(it, _)| observed(view, it)), HEALTHY);
+    let service = ready.iter().find(|own| {
+        let (first, member) = own[0];
+        needed.contains(&member.service.name)
+            && own
+                .iter()
+                .any(|(_, it)| it.is_successor() && !it.is_switched)
+            && own.iter().all(|(other, _)| other.ingress == first.ingress)
+    })?;
+    let successors = successors(service);
+    (view.cluster.deploys_whole_projects()).then_some(DeployStep::Switch { successors })
+}
+
+/// Returns the reason for a failure if a successor has a route or port that another service of the release keeps.
+fn taken_route(view: &View<'_>, members: &[Participant<'_>]) -> Option<String> {
+    let stays = |other: &Placement| {
+        let member = other.deploy.as_ref();
+        member.is_none_or(|it| it.is_successor() || matches!(it.role, Role::Restored { .. }))
+    };
+    let mut successors = members.iter().filter(|(_, member)| member.is_successor());
+    successors.find_map(|(placement, _)| {
+        let mut rivals = conflicts::rivals(
+            view.cluster,
+            placement.team.as_ref(),
+            placement.ingress.as_ref()?,
+        );
+        rivals.find(|(other, _)| stays(other)).map(|(_, why)| why)
+    })
 }
 
 /// Returns the reason for a failure if a successor was removed, or its node is down.
@@ -165,34 +232,39 @@ fn lost_successor(view: &View<'_>, members: &[Participant<'_>]) -> Option<String
                 .iter()
                 .any(|(_, other)| other.replica == *replica && !other.is_predecessor())
         };
-        (member.is_hidden() && !is_replaced()).then(|| format!("the new {replica} was removed"))
+        (member.is_hidden() && !member.is_surplus && !is_replaced())
+            .then(|| format!("the new {replica} was removed"))
     })
 }
 
-/// Returns a replica that would keep the old version. That happens if a client continues after a rollback.
+/// Returns a replica that would keep the old version. That happens if a client continues after a rollback, or ends between two
+/// replicas.
 fn missed_replica(
     view: &View<'_>,
-    service: &ComposeService,
+    project: &[Arc<Container>],
     members: &[Participant<'_>],
 ) -> Option<String> {
-    let version_of = |container: &Container| version(|label| container.label(label));
-    let versions = |has_role: fn(&DeployMember) -> bool| -> Vec<Version> {
+    let version_of = |container: &Container| {
+        let service = container.label(labels::COMPOSE_SERVICE);
+        (service, version(|label| container.label(label)))
+    };
+    let versions = |has_role: fn(&DeployMember) -> bool| -> BTreeSet<(_, Version)> {
         let selected = members.iter().filter(|(_, member)| has_role(member));
         let containers =
             selected.filter_map(|(placement, _)| view.inventory.get(&placement.container?));
         containers.map(|container| version_of(container)).collect()
     };
-    let old = versions(DeployMember::is_predecessor);
-    let new = versions(DeployMember::is_successor);
-    let missed = running_replicas(view, service)
-        .into_iter()
-        .find(|container| {
-            let member = view
-                .placement_of(container)
-                .and_then(|placement| placement.deploy.as_ref());
-            let stays = member.is_none_or(|member| matches!(member.role, Role::Restored { .. }));
-            stays && old.contains(&version_of(container)) && !new.contains(&version_of(container))
-        });
+    let old = versions(|member| member.is_predecessor() && !member.is_surplus);
+    let outdated = &old - &versions(DeployMember::is_successor);
+    let missed = project.iter().find(|container| {
+        let member = view
+            .placement_of(container)
+            .and_then(|placement| placement.deploy.as_ref());
+        member.is_none_or(|member| matches!(member.role, Role::Restored { .. }))
+            && container.state.is_up()
+            && is_replica(container)
+            && outdated.contains(&version_of(container))
+    });
     missed.map(|container| container.name())
 }
 

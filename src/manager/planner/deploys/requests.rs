@@ -2,11 +2,14 @@
 
 use flotilla_model::deploy::{ComposeService, FailedDeploy};
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::{Caller, ContainerId, RequestId};
+use flotilla_model::{Caller, ContainerId, Placement, RequestId, Resources};
 use flotilla_state::{Cause, Cluster};
 use jiff::{SignedDuration, Timestamp};
 
-use super::observed;
+use super::{
+    COMPLETED, HEALTHY, abandonment, awaited, is_among, observed, project_containers, service_of,
+};
+use crate::scheduler::successor::predecessor_in;
 use crate::view::View;
 
 /// How long a client that has stalled may still resume, and remove a container that was restored meanwhile.
@@ -42,7 +45,7 @@ pub fn is_recent(failure: &FailedDeploy, now: Timestamp) -> bool {
 pub fn failure_message(failure: &FailedDeploy) -> String {
     format!(
         "the update of {} was rolled back: {}",
-        failure.service.name, failure.reason
+        failure.service.project, failure.reason
     )
 }
 
@@ -58,14 +61,28 @@ pub fn unnoticed_failures(
     })
 }
 
-/// Returns true if a list of the project would show a replica twice, or under a temporary name. Compose would then remove
-/// the wrong container.
-pub fn is_in_transition(cluster: &Cluster, caller: &Caller, project: &str, now: Timestamp) -> bool {
-    cluster.deploys_in(project).any(|(placement, member)| {
-        let is_recent = now.duration_since(member.updated) < ROLLBACK_TIME;
-        caller.sees(placement.team.as_ref())
-            && (member.awaits_swap(&placement.name) || (member.is_rolling_back() && is_recent))
-    })
+/// Returns true if a list of the project would show a replica twice, or under a temporary name, or in a deploy that is about to
+/// end. Compose would then remove the wrong container.
+pub fn is_in_transition(view: &View<'_>, caller: &Caller, project: &str) -> bool {
+    let mut all = Vec::from_iter(view.cluster.deploys_in(project));
+    all.retain(|(placement, _)| caller.sees(placement.team.as_ref()));
+    let is_changing = all.iter().any(|(placement, member)| {
+        let is_recent = view.now.duration_since(member.updated) < ROLLBACK_TIME;
+        member.awaits_swap(&placement.name) || (member.is_rolling_back() && is_recent)
+    });
+    all.retain(|(_, member)| member.is_undecided());
+    is_changing
+        || all.first().is_some_and(|(_, member)| {
+            let project = project_containers(view, &member.service);
+            has_passed(view.cluster, &member.service)
+                || abandonment::failure(view, &project, &all).is_some()
+        })
+}
+
+/// Returns true if all clients have switched, and the deploy only waits for more containers. A list of its project ends it.
+pub fn has_passed(cluster: &Cluster, service: &ComposeService) -> bool {
+    let mut members = cluster.undecided_with(service).peekable();
+    members.peek().is_some() && members.all(|(_, member)| member.is_switched)
 }
 
 /// Returns true if the lists of its project leave a container out, because Compose has removed it or must not find it.
@@ -100,28 +117,78 @@ pub fn is_unproven(cluster: &Cluster, container: &Container) -> bool {
     found.is_some_and(|(_, member)| member.is_successor() && container.state != RunState::Created)
 }
 
-/// Returns true while the successors of a service have to wait for a predecessor to stop.
-pub fn has_stopping_predecessor(view: &View<'_>, service: &ComposeService) -> bool {
-    view.cluster.deploy_of(service).any(|(placement, member)| {
-        let may_run = observed(view, placement).is_none_or(|container| container.state.is_up());
-        member.stops_first && member.is_predecessor() && may_run
+/// Returns true while the response to a successor's start has to wait. Only the client's last start waits for the outcome, so that
+/// all successors are on trial at once.
+///
+/// The last start of a service whose health Compose awaits does wait for that service. If Compose found it broken by itself, it
+/// would end without the reason, and before the rollback.
+pub fn is_start_pending(view: &View<'_>, service: &ComposeService, started: RequestId) -> bool {
+    let members = Vec::from_iter(view.cluster.undecided_with(service));
+    let unstarted = members.iter().filter_map(|(placement, member)| {
+        let is_next =
+            placement.request != started && member.is_successor() && !member.is_on_trial();
+        let container = observed(view, placement).filter(|it| it.state == RunState::Created);
+        Some((member, container.filter(|_| is_next)?))
+    });
+    let unstarted = Vec::from_iter(unstarted);
+    let mut open = members.iter().filter(|(_, member)| !member.is_switched);
+    if unstarted.is_empty() {
+        // A new job has left the deploy, and its client may have yet to create what waits for it.
+        let is_job = || {
+            view.cluster.in_deploy(started).is_none()
+                && awaited(&project_containers(view, service), COMPLETED).contains(&service.name)
+        };
+        return open.next().is_some() && !is_job();
+    }
+    unstarted
+        .iter()
+        .all(|(member, _)| member.service != *service)
+        && open.any(|(placement, _)| placement.request == started)
+        && awaited(unstarted.iter().map(|(_, it)| *it), HEALTHY).contains(&service.name)
+}
+
+/// Returns the failure of the deploy that a successor was created in.
+pub fn failure_since<'a>(
+    cluster: &'a Cluster,
+    service: &ComposeService,
+    successor: &Placement,
+) -> Option<&'a FailedDeploy> {
+    let mut failures = cluster.failed_deploys().iter();
+    failures.find(|failure| failure.at > successor.at && failure.service.is_beside(service))
+}
+
+/// Returns true if the container of this name would replace a job for which an earlier deploy is waiting, such as a migration.
+pub fn would_kill_job(view: &View<'_>, name: &str) -> bool {
+    let replaced = predecessor_in(name).and_then(|id| view.cluster.placements_by_prefix(id).next());
+    let container = replaced.and_then(|placement| observed(view, placement));
+    let Some(job) = container.filter(|it| it.state == RunState::Running) else {
+        return false;
+    };
+    service_of(view, job).is_some_and(|service| {
+        view.cluster.undecided_with(&service).next().is_some()
+            && is_among(
+                job,
+                &awaited(&project_containers(view, &service), COMPLETED),
+            )
     })
 }
 
-/// Returns true if the client has yet to start one of the service's successors. Only its last start waits for the outcome, so
-/// that the successors start up in parallel.
-pub fn has_unstarted_successor(
-    view: &View<'_>,
-    service: &ComposeService,
-    started: RequestId,
-) -> bool {
+/// Returns true while retired containers of the project hold capacity, without which new ones may not fit beside the old.
+pub fn is_releasing(view: &View<'_>, service: &ComposeService) -> bool {
     view.cluster.deploy_of(service).any(|(placement, member)| {
-        placement.request != started
-            && !member.is_on_trial()
-            && member.is_successor()
-            && observed(view, placement)
-                .is_some_and(|container| container.state == RunState::Created)
+        member.is_retired()
+            && placement.holds_resources
+            && placement.claim != Resources::ZERO
+            && view.is_up(placement.node)
     })
+}
+
+/// Returns true while Compose is between the create and the rename of one of a project's containers.
+pub fn is_replacing(view: &View<'_>, service: &ComposeService) -> bool {
+    let project = project_containers(view, service);
+    project
+        .iter()
+        .any(|it| predecessor_in(&it.name()).is_some())
 }
 
 /// Returns true while containers on reachable nodes are being removed or restored after a deploy.

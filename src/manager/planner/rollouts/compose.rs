@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 use super::{RolloutFailure, check_uploads, missing_image};
 use crate::access;
-use crate::deploys::outcome::{TRIAL_TIME, defect};
-use crate::deploys::{observed, requests, services_and_jobs, was_stopped};
+use crate::deploys::trial::{TRIAL_TIME, defect};
+use crate::deploys::{self, observed, requests, services_and_jobs, was_stopped};
 use crate::files::stored;
 use crate::revisions::compose::{Replica, SavedReplica, unobserved};
 use crate::revisions::{SavedService, SavedSpecs, differences};
@@ -198,6 +198,11 @@ pub fn data_pins(
         });
     }
     pins
+}
+
+/// Returns true if the plans are carried out as one deploy.
+pub fn is_deployed_whole(view: &View<'_>, project: &ProjectKey) -> bool {
+    deploys::is_deployed_whole(view, &deploys::any_service(project))
 }
 
 /// Returns true once no deploy is changing the project's containers on a reachable node.

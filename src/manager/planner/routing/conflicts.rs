@@ -2,7 +2,9 @@
 
 use api_compat::extensions::labels::LISTEN;
 use api_compat::swarm::ingress_spec::IngressSpec;
-use flotilla_model::{ContainerIngress, Protocol, Service, ServiceId, TeamName, UpdateState};
+use flotilla_model::{
+    ContainerIngress, Placement, Protocol, Service, ServiceId, TeamName, UpdateState,
+};
 use flotilla_state::Cluster;
 
 use crate::access::conflicts::describe;
@@ -17,11 +19,13 @@ pub(crate) struct WantedRoutes<'a> {
     pub(crate) spec: &'a IngressSpec,
 }
 
-/// Returns why a container of this owner cannot have its routes.
+/// Returns why a container of this owner cannot have its routes. One that `takes_over` may have those of its project's old
+/// containers.
 pub(crate) fn of_container(
     cluster: &Cluster,
     owner: Option<&TeamName>,
     ingress: &ContainerIngress,
+    takes_over: bool,
 ) -> Option<String> {
     let spec = ingress.spec();
     let group = ingress.group_id(owner);
@@ -33,38 +37,99 @@ pub(crate) fn of_container(
             port: port.published,
             spec: &spec,
         };
-        wanted.conflict(cluster, |_| true, Some(group))
+        let counts = |other: &Placement| !(takes_over && other.may_give_way_to(ingress, owner));
+        wanted
+            .conflict_with_services(cluster, |_| true)
+            .or_else(|| wanted.conflict_with_containers(cluster, Some(group), counts))
+    })
+}
+
+/// Returns the containers of other services in a container's project that have one of its routes or ports, each with a description
+/// of that conflict.
+pub(crate) fn rivals<'a>(
+    cluster: &'a Cluster,
+    owner: Option<&'a TeamName>,
+    ingress: &'a ContainerIngress,
+) -> impl Iterator<Item = (&'a Placement, String)> {
+    let spec = ingress.spec();
+    let mut all = Vec::new();
+    for port in &ingress.ports {
+        let number = port.published;
+        let same_route = spec
+            .routes
+            .iter()
+            .filter(|_| port.is_routed)
+            .flat_map(|route| {
+                let holders = cluster.with_route(number, route);
+                holders.map(move |it| (it.request, format!("the route {route} on port {number}")))
+            });
+        let own = Some(ingress.group_id(owner));
+        let same_port = cluster
+            .other_group_at(port.protocol, number, own)
+            .filter(|other| {
+                let held = other
+                    .ingress
+                    .as_ref()
+                    .and_then(|it| it.port(port.protocol, number));
+                !port.is_routed || held.is_some_and(|held| !held.is_routed)
+            });
+        all.extend(same_route.chain(same_port.map(|it| (it.request, format!("port {number}")))));
+    }
+    all.into_iter().filter_map(move |(request, what)| {
+        let other = cluster
+            .placement(request)
+            .filter(|it| it.team.as_ref() == owner)?;
+        let held = other.ingress.as_ref()?;
+        (held.is_beside(ingress) && held.group != ingress.group).then(|| {
+            (
+                &**other,
+                format!("{what} is already in use by container {}", other.name),
+            )
+        })
     })
 }
 
 impl WantedRoutes<'_> {
-    /// Describes the first conflict with a service that `counts`, or with a container outside `own_group`.
+    /// Describes the first conflict with a service that `counts`, or with a container.
     pub(crate) fn conflict(
         &self,
         cluster: &Cluster,
         counts: impl Fn(&Service) -> bool,
-        own_group: Option<ServiceId>,
+    ) -> Option<String> {
+        self.conflict_with_services(cluster, counts)
+            .or_else(|| self.conflict_with_containers(cluster, None, |_| true))
+    }
+
+    fn conflict_with_services(
+        &self,
+        cluster: &Cluster,
+        counts: impl Fn(&Service) -> bool,
     ) -> Option<String> {
         let services = cluster.services_at(Protocol::Tcp, self.port);
-        let with_services = services
+        services
             .filter(|service| counts(service))
-            .filter_map(|service| {
+            .find_map(|service| {
                 let holder = describe(self.reader, service.team.as_ref(), "service", &service.name);
                 self.conflict_with(&self.held_by(service), &holder)
-            });
-        let same_route = self
-            .spec
-            .routes
-            .iter()
-            .flat_map(|route| cluster.with_route(self.port, route));
-        let with_containers = same_route
+            })
+    }
+
+    fn conflict_with_containers(
+        &self,
+        cluster: &Cluster,
+        own_group: Option<ServiceId>,
+        counts: impl Fn(&Placement) -> bool,
+    ) -> Option<String> {
+        let routes = self.spec.routes.iter();
+        routes
+            .flat_map(|route| cluster.with_route(self.port, route))
             .filter(|other| other.ingress_group() != own_group)
             .chain(cluster.other_group_at(Protocol::Tcp, self.port, own_group))
-            .filter_map(|other| {
+            .filter(|other| counts(other))
+            .find_map(|other| {
                 let holder = describe(self.reader, other.team.as_ref(), "container", &other.name);
                 self.conflict_with(&other.ingress.as_ref()?.spec(), &holder)
-            });
-        with_services.chain(with_containers).next()
+            })
     }
 
     fn held_by(&self, service: &Service) -> IngressSpec {

@@ -55,6 +55,7 @@ fn site(id: PortId, group: ServiceId, members: Vec<GroupMember<'_>>) -> Option<S
     let has_https_port = ingress.port(Protocol::Tcp, HTTPS).is_some();
     let ready_by = members.iter().filter_map(|member| member.ready_by).max();
     Some(Site {
+        is_withheld: members.iter().all(|member| member.placement.is_withheld()),
         created: members.iter().map(|member| member.placement.at).min()?,
         listen: spec.listen,
         routing: ingress::Service {

@@ -51,6 +51,8 @@ pub fn protocol_of(port: PortId) -> Protocol {
 
 /// A service or a group of containers behind a port.
 struct Site {
+    /// True if a deploy keeps clients away from all its containers. Another group may have the same routes then.
+    is_withheld: bool,
     created: Timestamp,
     listen: Option<IpAddr>,
     routing: ingress::Service,
@@ -69,11 +71,13 @@ pub fn ingress_port(
         .filter_map(|service| service_site(cluster, id, service, &tasks_of(service)))
         .chain(containers::sites(cluster, id, &find))
         .collect();
-    sites.sort_by_key(|site| site.created);
+    sites.sort_by_key(|site| (site.is_withheld, site.created));
     let oldest = sites.first()?;
     let address = oldest.listen;
     if oldest.routing.http.is_none() {
         sites.truncate(1);
+    } else {
+        sites.retain(|site| site.routing.http.is_some());
     }
     Some(ingress::Port {
         id,
@@ -97,6 +101,7 @@ fn service_site(
         connections::startup_deadline(cluster, service.id).or(wakes.then_some(Timestamp::MAX));
     let has_https_port = service.spec.ingress(Protocol::Tcp, HTTPS).is_some();
     Some(Site {
+        is_withheld: false,
         created: service.created_at,
         listen: spec.listen,
         routing: ingress::Service {

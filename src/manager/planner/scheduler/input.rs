@@ -10,7 +10,7 @@ use api_compat::protocol::query::Query;
 use flotilla_model::{Caller, RequestId, Strategy};
 
 use super::Pin;
-use crate::deploys::StartFirst;
+use crate::deploys::Update;
 
 /// A container to create.
 #[derive(Debug, Clone)]
@@ -23,8 +23,10 @@ pub struct CreateInput<'a> {
     pub policies: &'a Policies,
     /// What its ingress labels ask for.
     pub ingress: Option<&'a IngressRequest>,
-    /// Set if the container is to start before the one that it replaces stops.
-    pub start_first: Option<&'a StartFirst>,
+    /// Set if the container may join a deploy.
+    pub update: Option<&'a Update>,
+    /// True if it may have the routes and ports of other services in its project, until its deploy ends.
+    pub takes_over: bool,
     /// True if it needs capacity beside the container that it replaces.
     pub keeps_replaced: bool,
     /// The strategy that chooses the node, or `None` for the cluster's.
@@ -70,7 +72,8 @@ impl<'a> CreateInput<'a> {
             wanted,
             policies,
             ingress: None,
-            start_first: None,
+            update: None,
+            takes_over: false,
             keeps_replaced: false,
             strategy: None,
             features: Vec::new(),

@@ -73,7 +73,7 @@ pub use placement::{Choice, Scheduler, Unplaceable, has_client_files, reschedule
 pub use ports::host::{Number, Random, adopted_ports, exposed_claim, retained_port_numbers};
 pub use ports::ingress::{shared_ingress_ports, substitute_held_ports};
 pub use ports::routed::adopted_ingress;
-pub(crate) use ports::routed::node_claims;
+pub(crate) use ports::routed::{ingress_of, node_claims};
 pub use pull_targets::{PullTo, Receiver, receivers};
 pub use queue::{Admission, Demand, Queue, Ticket, wait_limit};
 pub use rebalance::nodes_to_relieve;

@@ -116,9 +116,10 @@ async fn find(proxy: &Proxy, name: &str, caller: &Caller) -> Result<ProjectKey, 
         ));
     }
     proxy.fleet.until_listed().await;
-    proxy
-        .manager
-        .view(|view| revisions::find(view, caller, name))
+    let manager = &proxy.manager;
+    let project = manager.view(|view| revisions::find(view, caller, name))?;
+    Box::pin(manager.deploys.conclude(&project.name, caller)).await;
+    Ok(project)
 }
 
 /// Adds the progress of image transfers to the states of services.

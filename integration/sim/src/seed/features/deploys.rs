@@ -1,10 +1,10 @@
-//! Compose deploys good and broken releases of a service with a route. It may be killed or stall after any request.
+//! Compose deploys good and broken releases of a site with a route, and of a worker. It may be killed or stall after any request.
 //! Between its runs, an operator sometimes rolls the project back.
 //!
-//! **Invariant**: in the end, all replicas run one good version: the last one that `up` or a rollback confirmed, or one that
+//! **Invariant**: in the end, all containers run one good version: the last one that `up` or a rollback confirmed, or one that
 //! was tried since.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::focus::one_of;
 use crate::seed::{eventually, millis, serving};
 use crate::snapshot::deploys::{replicas, routed};
 
-/// The number of requests in an `up` that replaces both replicas.
-const REQUESTS: u64 = 12;
-/// The time within which every ingress has the routes of a deploy, without faults.
-const ROUTING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of requests in an `up` that replaces all containers.
+const REQUESTS: u64 = 17;
+/// The time within which the old containers are gone after an `up`, without faults.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time within which a rollback has ended whose response was lost.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_mins(15);
 const LAST_VERSION: u64 = 100;
@@ -35,6 +35,8 @@ pub(super) struct Deploys {
     acceptable: RefCell<BTreeSet<u64>>,
     /// The good versions so far.
     good: RefCell<BTreeSet<u64>>,
+    /// True if the site gets a volume. Its new version then stays once it is healthy, whatever becomes of the worker's.
+    has_data: Cell<bool>,
 }
 
 impl Deploys {
@@ -43,6 +45,7 @@ impl Deploys {
             client,
             acceptable: RefCell::default(),
             good: RefCell::default(),
+            has_data: Cell::new(false),
         }
     }
 
@@ -50,6 +53,7 @@ impl Deploys {
         let steps = &self.client.world.steps;
         let release = Release {
             prints: true,
+            worker: release.worker.or(Some(Behaviour::Healthy)),
             ..release
         };
         steps.note(format!("compose: up {release:?} {interruption:?}"));
@@ -58,11 +62,14 @@ impl Deploys {
         if outcome.is_ok() {
             acceptable.clear();
         }
-        if matches!(release.behaviour, Behaviour::Healthy | Behaviour::Unchecked) {
+        let is_good = |it| matches!(it, Behaviour::Healthy | Behaviour::Unchecked);
+        let has_good_worker = release.worker.is_none_or(is_good);
+        if outcome.is_ok() && !(is_good(release.behaviour) && has_good_worker) {
+            steps.record_violation(format!("up has confirmed {release:?}"));
+        }
+        if is_good(release.behaviour) && (has_good_worker || release.has_volume) {
             acceptable.insert(release.version);
             self.good.borrow_mut().insert(release.version);
-        } else if acceptable.is_empty() {
-            steps.record_violation(format!("up has confirmed {release:?}"));
         }
         outcome
     }
@@ -104,7 +111,7 @@ impl Deploys {
             let services = revision.services.values();
             let names = Vec::from_iter(services.flat_map(|service| &service.containers));
             let violation = format!("revision {} has {names:?}", revision.number);
-            require(names.len() == 2, &violation)?;
+            require(names.len() == 3, &violation)?;
         }
         Ok(())
     }
@@ -112,8 +119,9 @@ impl Deploys {
     fn check_whole(&self) -> Result<(), String> {
         let found = replicas(&self.client.world);
         let acceptable = self.acceptable.borrow();
-        let versions: BTreeSet<_> = found.iter().map(|replica| replica.version).collect();
-        let names = [1, 2].map(|number| format!("{COMPOSE_PROJECT}-site-{number}"));
+        let bound = found.iter().take(if self.has_data.get() { 2 } else { 3 });
+        let versions: BTreeSet<_> = bound.map(|replica| replica.version).collect();
+        let names = ["site-1", "site-2", "worker-1"].map(|it| format!("{COMPOSE_PROJECT}-{it}"));
         let is_whole = found.iter().map(|replica| &replica.name).eq(&names)
             && found.iter().all(|replica| replica.is_running)
             && versions.len() == 1
@@ -122,7 +130,11 @@ impl Deploys {
             is_whole,
             &format!("{found:?} is not one of the versions {acceptable:?}"),
         )?;
-        let ids: BTreeSet<_> = found.into_iter().map(|replica| replica.id).collect();
+        let ids: BTreeSet<_> = found
+            .into_iter()
+            .take(2)
+            .map(|replica| replica.id)
+            .collect();
         let routed = routed(&self.client.world);
         require(
             routed.iter().all(|backends| *backends == ids),
@@ -148,11 +160,13 @@ impl Workload for Deploys {
         use Behaviour::{Exits, Healthy, Unchecked, Unhealthy};
         Box::pin(async move {
             let has_volume = rng.below(3) == 0;
+            self.has_data.set(has_volume);
             let faults = &self.client.world.steps.faults;
             for version in 2..4 + rng.below(4) {
                 sleep(millis(&mut rng, 4000)).await;
                 serving(&self.client.world).await;
                 let behaviour = one_of(&mut rng, &[Healthy, Healthy, Unchecked, Unhealthy, Exits]);
+                let worker = one_of(&mut rng, &[Healthy, Healthy, Healthy, Unchecked, Unhealthy]);
                 let interruption = match rng.below(8) {
                     0 | 1 => Some(Interruption::Killed(rng.below(REQUESTS))),
                     2 => Some(Interruption::Stalled(
@@ -166,6 +180,7 @@ impl Workload for Deploys {
                         Release {
                             behaviour,
                             has_volume,
+                            worker: Some(worker),
                             ..Release::new(version)
                         },
                         interruption,
@@ -192,8 +207,12 @@ impl Workload for Deploys {
     fn check(&self) -> Phase<'_> {
         Box::pin(async {
             self.check_whole()?;
-            self.up(Release::new(LAST_VERSION), None).await?;
-            eventually(ROUTING_TIMEOUT, || self.check_whole()).await?;
+            let last = Release {
+                is_mixed: true,
+                ..Release::new(LAST_VERSION)
+            };
+            self.up(last, None).await?;
+            eventually(CLEANUP_TIMEOUT, || self.check_whole()).await?;
             self.check_saved_replicas()?;
             let good = self.good.borrow().clone();
             rollouts::check_revisions(&self.client, COMPOSE_PROJECT, &good).await

@@ -16,7 +16,7 @@ use api_compat::volumes::labels::normalise_mounts;
 use flotilla_model::{Caller, InvalidStrategy, MissingBind, NodeId, RequestId, Strategy, TeamName};
 
 use crate::access::ownership;
-use crate::deploys::StartFirst;
+use crate::deploys::Update;
 use crate::scheduler::{CreateInput, untracked_warnings};
 use crate::view::{View, moves};
 
@@ -27,7 +27,8 @@ pub struct CreateRequest<'a> {
     pub wanted: Create<'a>,
     /// What its ingress labels ask for.
     pub ingress: Option<IngressRequest>,
-    start_first: Option<StartFirst>,
+    /// Set if the container may join a deploy.
+    pub update: Option<Update>,
     policies: Policies,
     strategy: Option<Strategy>,
     features: Vec<Feature>,
@@ -42,6 +43,7 @@ impl<'a> CreateRequest<'a> {
         view: &View<'_>,
         body: &mut Body<'a>,
         mut wanted: Create<'a>,
+        team: Option<&TeamName>,
         image_ports: Vec<String>,
         version: ApiVersion,
         is_single_node: bool,
@@ -59,7 +61,7 @@ impl<'a> CreateRequest<'a> {
         let missing_bind = view.cluster.policy().missing_bind;
         Ok(Self {
             ingress: IngressRequest::read(&wanted)?,
-            start_first: StartFirst::read(view, body.edit().root(), &wanted)?,
+            update: Update::read(view, body.edit().root(), &wanted, team)?,
             wanted,
             strategy: strategy(&policies)?,
             policies,
@@ -73,7 +75,7 @@ impl<'a> CreateRequest<'a> {
     pub fn input(&self, caller: Caller, request: RequestId) -> CreateInput<'_> {
         CreateInput {
             ingress: self.ingress.as_ref(),
-            start_first: self.start_first.as_ref(),
+            update: self.update.as_ref(),
             strategy: self.strategy,
             features: self.features.clone(),
             paths_must_exist: self.paths_must_exist,
@@ -208,6 +210,7 @@ mod tests {
                     view,
                     &mut body,
                     wanted,
+                    None,
                     ports,
                     ApiVersion::MAX,
                     is_single_node,

@@ -239,7 +239,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                 port: port.published,
                 spec: entry,
             };
-            if let Some(why) = wanted.conflict(self.cluster, |other| other.name != name, None) {
+            if let Some(why) = wanted.conflict(self.cluster, |other| other.name != name) {
                 return Err(Error::Conflict(why));
             }
         }
@@ -259,9 +259,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                 port: port.published,
                 spec: &previous.entry(),
             };
-            if let Some(why) =
-                wanted.conflict(self.cluster, |other| other.team != service.team, None)
-            {
+            if let Some(why) = wanted.conflict(self.cluster, |other| other.team != service.team) {
                 return Err(Error::Conflict(why));
             }
         }

@@ -63,7 +63,8 @@ pub(crate) fn check(
     let mut ports = ingress.ports.iter();
     let reserved =
         ports.find_map(|port| why_reserved(cluster, team, port.protocol, port.published));
-    let conflict = reserved.or_else(|| conflicts::of_container(cluster, team, ingress));
+    let conflict =
+        reserved.or_else(|| conflicts::of_container(cluster, team, ingress, input.takes_over));
     conflict.map_or(Ok(()), |why| Err(Unplaceable::Conflict(why)))
 }
 
@@ -127,6 +128,7 @@ pub fn adopted_ingress(
         .ok()?
         .at(&["Config", "Labels", labels::INGRESS_SPEC])?;
     let adopted: AdoptedIngress = serde_json::from_str(&label.str()?).ok()?;
-    let conflict = conflicts::of_container(cluster, placement.team.as_ref(), &adopted.ingress);
+    let conflict =
+        conflicts::of_container(cluster, placement.team.as_ref(), &adopted.ingress, false);
     conflict.is_none().then(|| Box::new(adopted))
 }

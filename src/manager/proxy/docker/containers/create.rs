@@ -72,6 +72,13 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ..request.input(caller.clone(), exchange.attempt.request)
     };
 
+    let _creating = match input.update.zip(input.name.as_deref()) {
+        Some((update, name)) => {
+            let ready = Box::pin(manager.deploys.before_create(update.service(), name));
+            Some(ready.await.map_err(from_manager)?)
+        }
+        None => None,
+    };
     let report = files::report(exchange.headers())?;
     let attempt = manager
         .containers
@@ -110,8 +117,8 @@ pub(crate) async fn read_create<'a>(
     };
     projects::check_single_project(proxy, team, wanted.label(labels::COMPOSE_PROJECT))?;
     let is_single_node = proxy.fleet.only().is_some();
-    proxy.manager.view(|view| {
-        let request = CreateRequest::new(view, body, wanted, ports, version, is_single_node)?;
+    let mut request = proxy.manager.view(|view| {
+        let request = CreateRequest::new(view, body, wanted, team, ports, version, is_single_node)?;
         if let Some((team, routed)) = team.zip(request.ingress.as_ref()) {
             let team = view
                 .cluster
@@ -125,8 +132,14 @@ pub(crate) async fn read_create<'a>(
                 "HostConfig.PortBindings",
             )?;
         }
-        Ok(request)
-    })
+        Ok::<_, ApiError>(request)
+    })?;
+    if let Some(update) = &mut request.update
+        && let Some(image) = Box::pin(proxy.manager.images.inspected(&request.wanted.image)).await
+    {
+        update.read_image(body.edit().root(), &image);
+    }
+    Ok(request)
 }
 
 /// Removes the container's name from the query, and returns it.

@@ -3,25 +3,28 @@
 //! | request | effect |
 //! | --- | --- |
 //! | stop or removal of a predecessor, by its full ID as Compose sends it | acknowledged, but the container is kept |
+//! | Compose's stop of another container, before its next list | makes that a predecessor |
+//! | start of any container in the project | first stops the predecessors that conflict with it |
 //! | start of a successor | the last one waits for the outcome |
 //! | stop of a successor | rolls the deploy back; it and later stops and removals then apply to the predecessors |
 //! | start or rename of a failed successor | fails with the reason |
 
-use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::hidden::without_values;
 use api_compat::protocol::route::{Match, Operation};
-use flotilla_model::deploy::{ComposeService, DeployMember, Role};
+use flotilla_model::deploy::{DeployMember, Role};
 use flotilla_model::{Caller, ContainerId, Placement};
 use flotilla_planner::deploys::requests::{
-    failure_message, failure_of, is_recent, unnoticed_failures,
+    failure_message, failure_of, failure_since, is_recent, unnoticed_failures,
 };
+use flotilla_planner::deploys::service_of;
 use flotilla_runtime::clock;
 use flotilla_state::DeployStep;
 use http::StatusCode;
 
 use super::lifecycle::change_on_engine;
 use crate::Proxy;
+use crate::files::volume_labels::is_of_compose;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_manager};
 
@@ -32,7 +35,9 @@ pub(super) fn may_concern(proxy: &Proxy, exchange: &Exchange) -> bool {
     matches!(
         exchange.route.operation,
         O::ContainerStart | O::ContainerStop | O::ContainerRemove | O::ContainerRename
-    ) && (cluster.has_deploys() || !cluster.failed_deploys().is_empty())
+    ) && (cluster.has_deploys()
+        || !cluster.failed_deploys().is_empty()
+        || is_composes_stop(exchange))
 }
 
 /// Starts, stops, removes or renames a container.
@@ -41,13 +46,38 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if is_stopped_by_rollback(proxy, &exchange.route, &exchange.peer.caller).await {
         return Ok(reply::status(StatusCode::NO_CONTENT));
     }
-    let found = proxy.manager.view(|view| {
-        view.recorded(exchange.name())
-            .or_else(|| view.find_rescheduled(exchange.name()))
-    });
-    let Some(placement) = found else {
+    let deploys = &proxy.manager.deploys;
+    let name = exchange.name().to_owned();
+    let find = || {
+        (proxy.manager).view(|view| {
+            view.recorded(&name)
+                .or_else(|| view.find_rescheduled(&name))
+        })
+    };
+    if let Some(placement) = find() {
+        match placement.deploy.as_deref() {
+            Some(member) if member.is_successor() => {
+                let project = &member.service.project;
+                deploys.conclude(project, &exchange.peer.caller).await;
+            }
+            None if is_composes_stop(&exchange) => {
+                deploys.spare(&placement).await.map_err(from_manager)?;
+            }
+            _ => {}
+        }
+    }
+    let Some(placement) = find() else {
         return change_on_engine(proxy, exchange).await;
     };
+    let container = placement
+        .container
+        .and_then(|id| proxy.fleet.inventory.get(&id));
+    if let Some(container) = container
+        && exchange.route.operation == Operation::ContainerStart
+    {
+        let startable = deploys.until_startable(&container);
+        startable.await.map_err(from_manager)?;
+    }
     match (exchange.route.operation, placement.deploy.as_deref()) {
         (Operation::ContainerStart, Some(member)) if member.is_successor() => {
             start(proxy, exchange, &placement, member).await
@@ -132,12 +162,7 @@ async fn start(
 ) -> Outcome {
     let deploys = &proxy.manager.deploys;
     let request = placement.request;
-    let caller = exchange.peer.caller.clone();
-    deploys
-        .until_startable(&member.service)
-        .await
-        .map_err(from_manager)?;
-    check_still_wanted(proxy, &caller, placement)?;
+    check_still_wanted(proxy, placement, member).await?;
     let outcome = change_on_engine(proxy, exchange).await;
     if let Err(error) = &outcome {
         // After these errors the start may still succeed.
@@ -161,21 +186,23 @@ async fn start(
         .until_decided(request, &member.service)
         .await
         .map_err(from_manager)?;
-    check_still_wanted(proxy, &caller, placement)?;
+    check_still_wanted(proxy, placement, member).await?;
     outcome
 }
 
 /// Fails if a successor's deploy has failed, or another client has replaced or removed the successor.
-fn check_still_wanted(
+async fn check_still_wanted(
     proxy: &Proxy,
-    caller: &Caller,
     successor: &Placement,
+    member: &DeployMember,
 ) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
-    if let Some(failure) = successor
-        .container
-        .and_then(|id| failure_of(&cluster, caller, &id.to_string()))
-    {
+    if let Some(failure) = failure_since(&cluster, &member.service, successor) {
+        proxy
+            .manager
+            .deploys
+            .until_cleaned_up(&member.service)
+            .await;
         return Err(ApiError::internal(failure_message(failure)));
     }
     let now = cluster
@@ -221,10 +248,14 @@ async fn stop_or_remove(proxy: &Proxy, exchange: Exchange, placement: &Placement
             }
         }
     }
-    let service = service_of(proxy, placement);
+    let container = placement
+        .container
+        .and_then(|id| proxy.fleet.inventory.get(&id));
+    let service = container.and_then(|it| proxy.manager.view(|view| service_of(view, &it)));
     let reply = change_on_engine(proxy, exchange).await?;
     // Next, `down` removes the networks and volumes, which hidden containers may still use.
-    if let Some(service) = service {
+    let cluster = proxy.manager.cluster();
+    if let Some(service) = service.filter(|it| cluster.undecided_with(it).next().is_none()) {
         deploys.until_cleaned_up(&service).await;
     }
     Ok(reply)
@@ -248,11 +279,7 @@ fn full_id(exchange: &Exchange) -> Option<ContainerId> {
     segments.find_map(|segment| segment.parse().ok())
 }
 
-fn service_of(proxy: &Proxy, placement: &Placement) -> Option<ComposeService> {
-    let container = proxy.fleet.inventory.get(&placement.container?)?;
-    Some(ComposeService {
-        project: container.label(labels::COMPOSE_PROJECT)?,
-        name: container.label(labels::COMPOSE_SERVICE)?,
-        team: placement.team.clone(),
-    })
+/// Returns true for a stop that may be part of an `up`, which removes a surplus replica or an orphan that way.
+fn is_composes_stop(exchange: &Exchange) -> bool {
+    exchange.route.operation == Operation::ContainerStop && is_of_compose(exchange)
 }
