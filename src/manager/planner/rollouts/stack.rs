@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
+use api_compat::extensions::update_order::is_data;
 use api_compat::protocol::error::ApiError;
+use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
 use api_compat::swarm::stored_spec;
 use flotilla_model::admin_api::PlannedChange;
 use flotilla_model::files::Hasher;
@@ -116,38 +118,30 @@ impl Planner<'_> {
             lines.extend(describe_file(view.cluster, change));
             draft.push(change.clone()).map_err(Error::Refused)?;
         }
-        // A new service may be a renamed one, and need its ports or its volumes.
-        let adds_service = target.services.iter().any(|wanted| {
-            read(&wanted.spec).is_ok_and(|spec| view.cluster.service_named(&spec.name).is_none())
-        });
-        for service in view
-            .cluster
-            .services_in(self.stack)
-            .filter(|service| target.obsolete.contains(&service.id))
-        {
-            // A job would run again if a failure had to recreate it.
-            let change = if adds_service && !service.spec.read().is_ok_and(|spec| spec.runs_once())
-            {
-                let again = self.new_service(
-                    &draft.cluster,
-                    rollout.id,
-                    &service.spec.text,
-                    (self.decrypt)(service).as_deref(),
-                )?;
-                StackChange::Remove(service.id, again)
-            } else {
-                StackChange::RemoveLater(service.id)
-            };
-            draft.push(change).map_err(Error::Refused)?;
-            lines.push(PlannedChange::new(
-                "service",
-                &service.name,
-                "remove",
-                String::new(),
-            ));
+        let obsolete = view.cluster.services_in(self.stack);
+        let mut obsolete = Vec::from_iter(obsolete.filter(|it| target.obsolete.contains(&it.id)));
+        let removal =
+            |it: &&Arc<Service>| PlannedChange::new("service", &it.name, "remove", String::new());
+        lines.extend(obsolete.iter().map(removal));
+        for service in obsolete.extract_if(.., |it| is_renamed(view.cluster, it, target)) {
+            self.remove_now(&mut draft, rollout, service)?;
         }
-        for wanted in &target.services {
-            lines.extend(self.add_change(view, &mut draft, rollout, wanted)?);
+        // A route may pass to another service, so a change can depend on a later one. A route or port can depend on a removal.
+        let mut pending = Vec::from_iter(&target.services);
+        while let Some(first) = pending.first().copied() {
+            let before = pending.len();
+            pending.retain(|wanted| {
+                let added = attempt(&mut draft, |it| self.add_change(view, it, rollout, wanted));
+                added.map(|line| lines.extend(line)).is_err()
+            });
+            if pending.len() == before {
+                lines.extend(self.make_way(view, &mut draft, rollout, first, &mut obsolete)?);
+                pending.remove(0);
+            }
+        }
+        for service in obsolete {
+            let change = StackChange::RemoveLater(service.id);
+            draft.push(change).map_err(Error::Refused)?;
         }
         let pinned = draft
             .cluster
@@ -159,6 +153,48 @@ impl Planner<'_> {
                 .map_err(Error::Refused)?;
         }
         Ok((draft, lines))
+    }
+
+    /// Adds a change that is refused, after the removal of the `obsolete` services that are in its way: one if that is enough, or
+    /// else all.
+    fn make_way(
+        &self,
+        view: &View<'_>,
+        draft: &mut Draft,
+        rollout: &Rollout,
+        wanted: &TargetService,
+        obsolete: &mut Vec<&Arc<Service>>,
+    ) -> Result<Option<PlannedChange>, Error> {
+        let has_ports = |it: &&Arc<Service>| !it.spec.ports.is_empty() && !runs_once(it);
+        let holders = Vec::from_iter(obsolete.iter().copied().filter(has_ports));
+        let mut add_without = |removed: &[&Arc<Service>]| {
+            let line = attempt(draft, |draft| {
+                (removed.iter()).try_for_each(|it| self.remove_now(draft, rollout, it))?;
+                self.add_change(view, draft, rollout, wanted)
+            })?;
+            obsolete.retain(|it| removed.iter().all(|gone| gone.id != it.id));
+            Ok(line)
+        };
+        let single = holders.chunks(1).find_map(|one| add_without(one).ok());
+        single.map_or_else(|| add_without(&holders), Ok)
+    }
+
+    /// Removes a service at the start of the rollout. A failure creates it again.
+    fn remove_now(
+        &self,
+        draft: &mut Draft,
+        rollout: &Rollout,
+        service: &Service,
+    ) -> Result<(), Error> {
+        let auth = (self.decrypt)(service);
+        let again = self.new_service(
+            &draft.cluster,
+            rollout.id,
+            &service.spec.text,
+            auth.as_deref(),
+        )?;
+        let change = StackChange::Remove(service.id, again);
+        draft.push(change).map_err(Error::Refused)
     }
 
     /// Describes a service to create. Its ID follows from the request and its name.
@@ -308,6 +344,41 @@ pub fn about_service(name: &str, error: ApiError) -> ApiError {
         message: format!("service {name:.80}: {}", error.message),
         ..error
     }
+}
+
+/// Makes changes to a draft, all or none.
+fn attempt<T>(
+    draft: &mut Draft,
+    change: impl FnOnce(&mut Draft) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let (cluster, count) = (draft.cluster.clone(), draft.changes.len());
+    change(draft).inspect_err(|_| {
+        draft.cluster = cluster;
+        draft.changes.truncate(count);
+    })
+}
+
+/// Returns true if a new service writes to the same data as one that goes, or has one of its host ports. They must not overlap.
+fn is_renamed(cluster: &Cluster, old: &Service, target: &Target) -> bool {
+    let claims = |spec: &ServiceSpec| {
+        let mounts = spec.task.container.mounts.iter();
+        let written = mounts.filter(|it| !it.is_read_only() && is_data(&it.source));
+        let ports = spec.ports.iter();
+        let ports = ports.filter(|it| it.mode == PublishMode::Host && it.published != 0);
+        let ports = ports.map(|it| format!("{}/{}", it.published, it.protocol));
+        BTreeSet::from_iter(written.map(|it| it.source.clone()).chain(ports))
+    };
+    let held = old.spec.read().map(|it| claims(&it)).unwrap_or_default();
+    let mut specs = target.services.iter().filter_map(|it| read(&it.spec).ok());
+    !held.is_empty()
+        && !runs_once(old)
+        && specs
+            .any(|it| cluster.service_named(&it.name).is_none() && !held.is_disjoint(&claims(&it)))
+}
+
+/// Returns true for a job. It would run again if a failure had to recreate it.
+fn runs_once(service: &Service) -> bool {
+    service.spec.read().is_ok_and(|spec| spec.runs_once())
 }
 
 fn action(
