@@ -172,12 +172,8 @@ impl Rollback {
             .before_list(&project.name, &self.api.peer.caller)
             .await;
         let cluster = manager.cluster();
-        let revision = revisions::target(
-            project,
-            cluster.revisions(project),
-            self.rollout.restores,
-            false,
-        )?;
+        let number = self.rollout.restores.unwrap_or_default();
+        let revision = revisions::numbered(project, cluster.revisions(project), number)?;
         let specs = manager
             .projects
             .specs_of(revision)

@@ -95,11 +95,9 @@ pub(super) fn example(lab: &Lab) -> Result<()> {
         assert_contains(&get(lab.host(1).address())?, &["v2: v1 v2 bad\n"])?;
         let revisions = history(&cluster)?;
         ensure!(revisions.len() == 2, "{revisions:?}");
-        developer
-            .docker
-            .flotilla_in("/".as_ref(), "rollback shop")?
-            .ok()
-            .map(drop)
+        let roll_back = |line| developer.docker.flotilla_in("/".as_ref(), line)?.ok();
+        assert_contains(&roll_back("rollback shop")?, &["Nothing changes"])?;
+        roll_back("rollback shop 1").map(drop)
     })?;
     ensure!(
         served.failures.is_empty() && served.versions.iter().all(|page| page.starts_with('v')),

@@ -103,7 +103,10 @@ services:
             &["stack shop was rolled back", "worker crash"],
         )?;
         assert_version("v2")?;
-        assert_contains(&cluster.flotilla("rollback shop")?.ok()?, &["revision 3"])?;
+        let undone = cluster.flotilla("rollback shop")?;
+        assert_contains(&undone.stderr, &["rolled back already"])?;
+        assert_contains(&undone.ok()?, &["Nothing changes"])?;
+        assert_contains(&cluster.flotilla("rollback shop 1")?.ok()?, &["revision 3"])?;
         assert_version("v1")
     })?;
     // A healthy task gets clients before the other services have their outcome.

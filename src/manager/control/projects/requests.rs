@@ -88,14 +88,12 @@ impl Projects {
                     project: project.to_string(),
                 }));
             }
-            let unfinished = cluster.failed_rollback(project).filter(|_| !is_recorded);
-            let revision = revisions::target(
-                project,
-                cluster.revisions(project),
-                rollout.restores.or(unfinished.map(|failed| failed.target)),
-                is_recorded,
-            )
-            .map_err(Error::Rejected)?;
+            let number = match rollout.restores {
+                Some(number) => number,
+                None => revisions::default_target(&cluster, project, is_recorded).map_err(Error::Rejected)?,
+            };
+            let revision = revisions::numbered(project, cluster.revisions(project), number).map_err(Error::Rejected)?;
+            let is_undone = rollout.restores.is_none() && is_recorded && revisions::has_failed_deploy(&cluster, project);
             if !cluster.is_deployed(project) {
                 return Err(Error::Conflict(format!(
                     "{project} was removed: deploy it again"
@@ -118,6 +116,12 @@ impl Projects {
             } else {
                 self.begin(project, &target, &rollout, Vec::new()).await?
             };
+            plan.warnings.extend(is_undone.then(|| {
+                format!(
+                    "the last deploy has failed and is rolled back already. To go further back, give a number from `flotilla history {}`",
+                    project.name
+                )
+            }));
             for service in of_containers {
                 plan.changes.push(service.change);
                 plan.warnings.extend(service.warnings);

@@ -59,6 +59,11 @@ pub fn describe(before: &SavedService, after: &SavedService) -> String {
     shortened(&parts.join(", "))
 }
 
+/// Returns true if a description has only a number of replicas.
+pub fn is_scaling(description: &str) -> bool {
+    description.starts_with("replicas ") && !description.contains(',')
+}
+
 /// Returns the values in a spec. Each environment variable has a path of its own.
 pub fn settings(spec: &str) -> Settings {
     let mut settings = Settings::new();

@@ -13,6 +13,7 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::revision::{Author, ProjectKey, Revision, ServiceVersion};
 use flotilla_model::{BlobId, Caller, Digest, FileId};
+use flotilla_state::Cluster;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -188,26 +189,67 @@ pub fn revision(
     }
 }
 
-/// Returns the revision that a rollback restores. `is_recorded` is true if the project is as its latest revision describes it.
-pub fn target<'a>(
+/// Returns the revision with this number.
+pub fn numbered<'a>(
     project: &ProjectKey,
     revisions: &'a [Revision],
-    wanted: Option<u64>,
-    is_recorded: bool,
+    number: u64,
 ) -> Result<&'a Revision, ApiError> {
-    let name = &project.name;
-    match wanted {
-        Some(number) => revisions
-            .iter()
-            .find(|revision| revision.number == number)
-            .ok_or_else(|| {
-                ApiError::not_found(format!(
-                    "{project} has no revision {number}: see `flotilla history {name}`"
-                ))
-            }),
-        None => revisions
-            .iter()
-            .nth_back(is_recorded.into())
-            .ok_or_else(|| ApiError::conflict(format!("{project} has no earlier revision"))),
-    }
+    let found = revisions.iter().find(|revision| revision.number == number);
+    found.ok_or_else(|| {
+        ApiError::not_found(format!(
+            "{project} has no revision {number}: see `flotilla history {}`",
+            project.name
+        ))
+    })
+}
+
+/// Returns the number of the revision that a rollback restores unless its client names one. `is_recorded` is true if the project is
+/// as its latest revision describes it.
+pub fn default_target(
+    cluster: &Cluster,
+    project: &ProjectKey,
+    is_recorded: bool,
+) -> Result<u64, ApiError> {
+    let revisions = cluster.revisions(project);
+    let target = match cluster.failed_rollback(project) {
+        Some(failed) if !is_recorded => Some(failed.target),
+        _ if !is_recorded || has_failed_deploy(cluster, project) => {
+            revisions.last().map(|it| it.number)
+        }
+        _ => previous_release(revisions),
+    };
+    target.ok_or_else(|| ApiError::conflict(format!("{project} has no earlier revision")))
+}
+
+/// Returns true if a deploy was rolled back after the latest revision, which is therefore the release before the bad one.
+pub fn has_failed_deploy(cluster: &Cluster, project: &ProjectKey) -> bool {
+    let Some(latest) = cluster.revisions(project).last() else {
+        return false;
+    };
+    let own = cluster.failed_deploys().iter().filter(|it| {
+        !project.is_stack
+            && (&it.service.project, &it.service.team) == (&project.name, &project.team)
+    });
+    let last = own
+        .map(|it| it.at)
+        .chain(cluster.failed_stack_deploy(project))
+        .max();
+    // The rollback of a project is a deploy too.
+    let rollback = cluster.failed_rollback(project).map(|it| it.at);
+    last > Some(latest.at) && last > rollback
+}
+
+/// Returns the revision before the last one that has changed more than numbers of replicas, or else the previous one.
+fn previous_release(revisions: &[Revision]) -> Option<u64> {
+    let is_release = |revision: &Revision| {
+        revision.author.restored.is_some()
+            || !revision
+                .changes
+                .values()
+                .all(|it| differences::is_scaling(it))
+    };
+    let pairs = || revisions.array_windows().rev();
+    let [before, _] = pairs().find(|[_, it]| is_release(it)).or(pairs().next())?;
+    Some(before.number)
 }

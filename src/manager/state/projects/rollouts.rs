@@ -452,6 +452,8 @@ fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failur
         }
     }
     let at = cluster.now;
+    let is_failed_deploy =
+        failure.is_some() && rollout.restores.is_none() && cluster.deploys_whole_projects();
     let projects = cluster.projects_mut();
     projects.rollouts.remove(project);
     let history = projects.history_mut(project);
@@ -459,6 +461,7 @@ fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failur
         .restores
         .filter(|_| failure.is_some() && !project.is_stack);
     history.failed_rollback = target.map(|target| FailedRollback { target, at });
+    history.failed_deploy = is_failed_deploy.then_some(at);
     let outcomes = &mut history.outcomes;
     outcomes.push((rollout.id, failure));
     outcomes.drain(..outcomes.len().saturating_sub(MAX_OUTCOMES));
