@@ -62,6 +62,8 @@ pub enum DeployStep {
     Keep {
         /// Those that are known to be healthy. The step is refused if the service has others.
         successors: BTreeSet<RequestId>,
+        /// The surplus containers whose data it has taken. They are retired too.
+        renamed: BTreeSet<RequestId>,
     },
     /// The successors take over.
     Succeed {
@@ -293,15 +295,26 @@ pub(super) fn step(
                 store(cluster, placement, member);
             }
         }
-        (DeployStep::Keep { successors }, _) if is_undecided => {
+        (
+            DeployStep::Keep {
+                successors,
+                renamed,
+            },
+            _,
+        ) if is_undecided => {
             let (own, others): (Vec<_>, Vec<_>) = undecided(cluster, &member.service)
                 .into_iter()
-                .partition(|(_, other)| other.service == member.service);
+                .partition(|(it, other)| {
+                    other.service == member.service || renamed.contains(&it.request)
+                });
             if successors != successors_in(&own) {
                 return Err(stale);
             }
+            let stopped = own.iter().flat_map(|(_, it)| it.stopped_dependents.clone());
+            let stopped = BTreeSet::from_iter(stopped);
             complete(cluster, own);
             for (placement, mut other) in others {
+                other.stopped_dependents.extend(&stopped);
                 other.kept.push(member.service.name.clone());
                 store(cluster, placement, other);
             }
@@ -320,6 +333,10 @@ pub(super) fn step(
         (DeployStep::Interrupt, Role::Successor { .. }) => {
             let reason = format!("the new {} was stopped", member.replica);
             let redirects = redirects(cluster, &member.service);
+            // The client that stops the project does not see them.
+            let mut surplus = undecided(cluster, &member.service);
+            surplus.retain(|(_, it)| it.is_surplus && it.is_hidden());
+            complete(cluster, surplus);
             roll_back(cluster, member.service, reason, redirects);
         }
         (DeployStep::Leave, Role::Restored { .. }) => cluster.put(placement),

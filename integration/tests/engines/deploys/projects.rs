@@ -8,6 +8,7 @@ use integration::compose::Project;
 use integration::deploys::{Shop, TIMEOUT, under_load};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
+use integration::wait;
 use integration::web::curl;
 
 use super::{IDLE, assert_contains, assert_served};
@@ -16,12 +17,15 @@ pub(super) fn cases() -> Vec<Case> {
     vec![
         case("a_failed_release_leaves_no_service_changed", all_or_nothing),
         case("an_upgraded_database_outlasts_a_failure", own_data),
+        case("a_renamed_database_is_never_opened_twice", renamed_data),
+        case("an_awaited_service_can_change_its_route", awaited_route),
         case("all_services_are_on_trial_at_once", together),
         case("the_old_version_serves_through_a_migration", migration),
         case("versions_overlap_on_shared_and_read_volumes", volumes),
         case("a_route_passes_to_another_service", passed_route),
         case("a_renamed_service_keeps_its_route", renamed_route),
         case("a_renamed_service_keeps_its_port", renamed_port),
+        case("clients_wait_for_a_renamed_writer", renamed_writer),
         case("a_failed_hook_ends_the_deploy", failed_hook),
     ]
 }
@@ -77,7 +81,52 @@ fn own_data(lab: &Lab) -> Result<()> {
         &shop.deploy_broken("crash")?,
         &["The new version of db stays"],
     )?;
-    assert_version(&cluster, "shop-db-1", "crash")
+    assert_version(&cluster, "shop-db-1", "crash")?;
+    // This failure comes before the end of the database's trial.
+    let missing = db.replace("depends_on:", "entrypoint: missing, depends_on:");
+    shop.write("compose.override.yaml", &missing)?;
+    assert_contains(&shop.deploy_broken("v3")?, &["did not start", "db stays"])?;
+    assert_version(&cluster, "shop-db-1", "v3")
+}
+
+/// The database exits if another one has its lock, and logs each start.
+fn renamed_data(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = |name: &str| {
+        format!(
+            "volumes: {{data: {{}}}}
+services:
+  web: {{depends_on: [{name}]}}
+  {name}:
+    image: busybox
+    volumes: ['data:/data']
+    command: sh -c 'echo {name} >>/data/starts; mkdir /data/lock || exit; trap \"rmdir /data/lock; exit\" TERM; sleep 600 & wait'"
+        )
+    };
+    let shop = Shop::new(cluster.docker(), 1, &file("db"))?;
+    shop.deploy("v1")?;
+    shop.write("compose.override.yaml", &file("postgres"))?;
+    shop.run("crash", "up -d --remove-orphans")?.error_text()?;
+    cluster.assert_output("exec shop-postgres-1 cat /data/starts", "db\npostgres")?;
+    cluster.wait_for_output("ps -aq -f name=shop-db", "", TIMEOUT)
+}
+
+fn awaited_route(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = |version: &str| {
+        let api = routed(version, &format!("{version}.test"));
+        format!(
+            "services: {{api: {api}, web: {{depends_on: {{api: {{condition: service_healthy}}}}}}}}"
+        )
+    };
+    let shop = Shop::new(cluster.docker(), 1, &file("v1"))?;
+    shop.deploy("v1")?;
+    shop.write("compose.override.yaml", &file("v2"))?;
+    shop.deploy("v2")?;
+    integration::web::gets(
+        &format!("-H Host:v2.test http://{}/", lab.gateway()),
+        "v2\n",
+    )
 }
 
 /// No service becomes healthy before all have started, and an engine would check them only after an hour.
@@ -165,6 +214,14 @@ services:
     };
     let project = Project::new(&cluster, "shop", &file("v1"))?;
     project.ok("up -d")?;
+    // The cluster takes over the restarts of containers that exist already.
+    let protect = "volume protect shop_uploads --replica 10s --failover auto";
+    cluster.flotilla(protect)?.ok()?;
+    let host = lab.host_named(&cluster.node_of("shop-web-1")?)?;
+    wait::until_true("the engine's restart policy", TIMEOUT, || {
+        let format = "{{.HostConfig.RestartPolicy.Name}}";
+        Ok(host.docker(&["inspect", "-f", format, "shop-web-1"])? == "no")
+    })?;
     project.write("compose.yaml", &file("v2"))?;
     let output = project.run("up -d")?;
     let warnings = output
@@ -244,6 +301,23 @@ fn passed_route(lab: &Lab) -> Result<()> {
 fn renamed_route(lab: &Lab) -> Result<()> {
     let file =
         |name: &str, word: &str| format!("services: {{{name}: {}}}", routed(word, "shop.test"));
+    hand_over(
+        lab,
+        &Cluster::over(lab)?,
+        &file("web", "v1"),
+        &file("app", "v2"),
+    )
+    .map(drop)
+}
+
+fn renamed_writer(lab: &Lab) -> Result<()> {
+    let keys = "volumes: ['data:/data'], labels: {com.flotilla.route: shop.test}";
+    let file = |name: &str, word: &str| {
+        format!(
+            "{{volumes: {{data: {{}}}}, services: {{{name}: {}}}}}",
+            site(word, keys)
+        )
+    };
     hand_over(
         lab,
         &Cluster::over(lab)?,

@@ -7,10 +7,13 @@ mod requests;
 
 use std::sync::Arc;
 
-use flotilla_model::RequestId;
+use flotilla_model::{RequestId, TeamName};
 use flotilla_state::{Command, DeployStep, Refusal};
 
 use crate::{Cleanup, Core, Error, History, InProgress, Rescheduler, Services};
+
+/// The name and the owner of a project.
+type Project = (String, Option<TeamName>);
 
 /// Replaces the containers of Compose projects.
 #[derive(Debug)]
@@ -21,7 +24,9 @@ pub struct Deploys {
     services: Arc<Services>,
     rescheduler: Arc<Rescheduler>,
     /// The projects in which a create is in progress that may begin a deploy.
-    creating: InProgress<String>,
+    creating: InProgress<Project>,
+    /// The projects in which Compose's stop of a container is being delayed or carried out.
+    stopping: InProgress<Project>,
 }
 
 impl Deploys {
@@ -39,6 +44,7 @@ impl Deploys {
             services: Arc::clone(services),
             rescheduler: Arc::clone(rescheduler),
             creating: InProgress::default(),
+            stopping: InProgress::default(),
         })
     }
 

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::deploy::ComposeService;
-use flotilla_model::inventory::Container;
+use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Caller, Placement, RequestId};
-use flotilla_planner::deploys::{membership, must_stop_for, observed, requests};
+use flotilla_planner::deploys::{
+    membership, must_stop_for, observed, outcome, requests, service_of,
+};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Command, DeployStep};
 
-use super::Deploys;
+use super::{Deploys, Project};
 use crate::agents::stops::keep_stopped;
 use crate::engine_calls::STOP_TIMEOUT;
 use crate::{Error, Mark};
@@ -35,7 +37,8 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Deploys {
     /// Waits until a project has one container for each replica. Every Compose command begins with a list, so the requests that
-    /// follow are not those of a client whose deploy was rolled back. Returns the error for such a client, if it has had none yet.
+    /// follow are not those of a client whose deploy was rolled back. Returns the error for such a client, if it has had none yet,
+    /// or for one that would miss a new container.
     pub async fn before_list(&self, project: &str, caller: &Caller) -> Option<String> {
         self.notice(project, caller).await;
         let cluster = self.core.cluster();
@@ -48,9 +51,15 @@ impl Deploys {
             self.core
                 .log_failure(self.core.commit(Command::NoticeRollback { service }).await);
         }
-        failures
-            .last()
-            .map(|failure| requests::failure_message(failure))
+        let rollback = failures.last().map(|it| requests::failure_message(it));
+        rollback.or_else(|| {
+            let name = self
+                .core
+                .view(|view| requests::unseen_successor(view, caller, project))?;
+            Some(format!(
+                "this manager cannot reach the node of {name}: try again"
+            ))
+        })
     }
 
     /// Tells a project's deploy that no more containers will join it, and waits until it has ended if it only waited for those.
@@ -58,16 +67,13 @@ impl Deploys {
         let noticed = async {
             loop {
                 let cluster = self.core.cluster();
-                let mut members = cluster.deploys_in(project);
-                let is_swapping = cluster
-                    .deploys_in(project)
-                    .any(|(placement, member)| member.awaits_swap(&placement.name));
-                let growing = members.find(|(placement, member)| {
+                let growing = cluster.deploys_in(project).find(|(placement, member)| {
+                    let mut all = cluster.undecided_with(&member.service);
                     caller.sees(placement.team.as_ref())
                         && member.is_undecided()
                         && !member.is_listed
-                        && !is_swapping
                         && cluster.deploys_whole_projects()
+                        && !all.any(|(other, part)| part.awaits_swap(&other.name))
                 });
                 if let Some((placement, _)) = growing {
                     let step = self.step_unless_ended(placement.request, DeployStep::Notice);
@@ -104,8 +110,8 @@ impl Deploys {
         &self,
         service: &ComposeService,
         name: &str,
-    ) -> Result<Mark<String>, Error> {
-        let mark = self.creating.mark(service.project.clone());
+    ) -> Result<Mark<Project>, Error> {
+        let mark = self.creating.mark(project_of(service));
         if self.core.view(|view| requests::would_kill_job(view, name)) {
             self.wait(OUTCOME_TIMEOUT, |view| {
                 !requests::would_kill_job(view, name)
@@ -118,17 +124,17 @@ impl Deploys {
         Ok(mark)
     }
 
-    /// Makes a container that Compose is stopping a predecessor, if that belongs to an `up` which begins a deploy.
-    pub async fn spare(&self, placement: &Placement) -> Result<(), Error> {
-        let Some(step) = self.core.view(|view| membership::spare(view, placement)) else {
-            return Ok(());
+    /// Makes a container that Compose is stopping a predecessor, if that belongs to an `up` which begins a deploy. While the result
+    /// is kept, no new container of the project starts: it may need the data, and this delay must not make them overlap.
+    pub async fn spare(&self, placement: &Placement) -> Result<Option<Mark<Project>>, Error> {
+        let step = || self.core.view(|view| membership::spare(view, placement));
+        let Some(DeployStep::Spare { service, .. }) = &step() else {
+            return Ok(None);
         };
-        let DeployStep::Spare { service, .. } = &step else {
-            return Ok(());
-        };
+        let mark = self.stopping.mark(project_of(service));
         let mut last_create = clock::instant();
         let is_known = || {
-            if self.creating.contains(&service.project)
+            if self.creating.contains(&project_of(service))
                 || self.core.view(|view| requests::is_replacing(view, service))
             {
                 last_create = clock::instant();
@@ -137,10 +143,17 @@ impl Deploys {
                 || clock::instant() - last_create > CREATE_DELAY
         };
         let _ = tokio::time::timeout(LIST_TIMEOUT, poll_until(POLL_INTERVAL, is_known)).await;
-        match self.core.cluster().is_deploy_growing(service) {
-            true => self.step_unless_ended(placement.request, step).await,
-            false => Ok(()),
+        if let Some(step) = step().filter(|_| self.core.cluster().is_deploy_growing(service)) {
+            self.step_unless_ended(placement.request, step).await?;
         }
+        Ok(Some(mark))
+    }
+
+    /// Waits until no service with its own data is about to leave a deploy, so that a failure cannot undo it.
+    pub async fn until_kept(&self, service: &ComposeService) {
+        let _ = self
+            .wait(LIST_TIMEOUT, |view| !outcome::is_keeping(view, service))
+            .await;
     }
 
     /// Acknowledges the stop or the removal of a predecessor. Returns once it has stopped and given up its name, as far as the
@@ -172,23 +185,38 @@ impl Deploys {
 
     /// Stops the predecessors that must not run beside a container, and waits for that.
     pub async fn until_startable(&self, container: &Container) -> Result<(), Error> {
+        let service = self.core.view(|view| service_of(view, container));
+        if let Some(service) = service.filter(|_| container.state == RunState::Created) {
+            let project = project_of(&service);
+            let _ =
+                tokio::time::timeout(STOP_TIMEOUT, self.stopping.until_unmarked(&project)).await;
+        }
         let blockers = |view: &View<'_>| {
             let all = must_stop_for(view, container).into_iter();
             Vec::from_iter(
                 all.map(|(placement, member)| (Arc::clone(placement), member.stops_late)),
             )
         };
-        for (placement, is_serving) in self.core.view(blockers) {
-            if is_serving {
-                self.step_unless_ended(placement.request, DeployStep::Yield)
-                    .await?;
+        let is_serving = |view: &View<'_>| blockers(view).iter().any(|(_, is_serving)| *is_serving);
+        // Another predecessor may join meanwhile.
+        loop {
+            for (placement, is_serving) in self.core.view(blockers) {
+                if is_serving {
+                    self.step_unless_ended(placement.request, DeployStep::Yield)
+                        .await?;
+                }
             }
+            self.wait(STOP_TIMEOUT, |view| {
+                let has_stopped =
+                    |it: &Placement| observed(view, it).is_some_and(|it| !it.state.is_up());
+                is_serving(view) || blockers(view).iter().all(|(it, _)| has_stopped(it))
+            })
+            .await?;
+            if !self.core.view(is_serving) {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.wait(STOP_TIMEOUT, |view| {
-            let mut all = must_stop_for(view, container).into_iter();
-            all.all(|(it, _)| observed(view, it).is_some_and(|it| !it.state.is_up()))
-        })
-        .await?;
         // A keeper that has stopped one for a copy of its volume would start it again.
         for (placement, _) in self.core.view(blockers) {
             let host = self.core.fleet.host(&placement.node);
@@ -258,4 +286,8 @@ impl Deploys {
             Error::Conflict("the deploy is still waiting for an engine: try again".to_owned())
         })
     }
+}
+
+fn project_of(service: &ComposeService) -> Project {
+    (service.project.clone(), service.team.clone())
 }

@@ -14,7 +14,7 @@ use crate::reconcile::Progress;
 use crate::view::View;
 
 /// The longest pause between the create, stop, removal and rename of one replica. Compose sends them in a row.
-const SWAP_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
+pub(super) const SWAP_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 /// The longest pause after that.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// The longest pause after a failure. Compose notices it within a second, and then ends unless the dependency is optional.

@@ -84,9 +84,11 @@ pub fn spare(view: &View<'_>, placement: &Placement) -> Option<DeployStep> {
     {
         return None;
     }
-    let has_ports = overlap::host_ports(placement).next().is_some();
-    Some(DeployStep::Spare {
-        stops_first: has_ports || overlap::has_unshared_data(view, &service, container),
+    let has_own_data = overlap::has_unshared_data(view, &service, container);
+    // The service that takes the data may have started before this stop.
+    let is_overdue = has_own_data && overlap::has_new_writer(view, &service, container);
+    (!is_overdue).then(|| DeployStep::Spare {
+        stops_first: has_own_data || overlap::host_ports(placement).next().is_some(),
         service,
     })
 }

@@ -10,14 +10,14 @@ use api_compat::extensions::update_order::Order;
 use api_compat::json::view::View as Json;
 use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::history::LogLine;
-use flotilla_model::inventory::Container;
+use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Placement, RequestId};
 use flotilla_state::{Command, DeployStep, Participant};
 
 use super::trial::{self, Trial};
 use super::{
     DeployJob, HEALTHY, Version, abandonment, awaited, is_replica, membership, observed, order_of,
-    project_containers, version,
+    overlap, project_containers, version,
 };
 use crate::history::failed_tasks::last_lines;
 use crate::reconcile::{Action, Job, Progress};
@@ -63,25 +63,25 @@ pub(super) fn decide(
         return has_ended.then(|| commit(first, finish()));
     }
 
-    let mut services = BTreeMap::<_, Vec<_>>::new();
-    for participant in &members {
-        let own = services.entry(&*participant.1.service.name).or_default();
-        own.push(*participant);
-    }
+    let services = by_service(&members);
     let (ready, waiting): (Vec<_>, Vec<_>) = services.values().partition(|it| is_ready(view, it));
-    let may_keep = view.cluster.deploys_whole_projects();
-    if let Some(own) = ready.iter().find(|own| may_keep && has_own_data(own))
-        && missed_replica(view, &project, own).is_none()
+    if let Some(action) = ready.iter().find_map(|own| {
+        let step = keep(view, &project, own, &members)?;
+        Some(commit(own[0].0.request, step))
+    }) {
+        return Some(action);
+    }
+    // The old version of a service must not get the new one's data only because another service was quicker to fail.
+    if waiting
+        .iter()
+        .any(|own| is_about_to_be_kept(view, own, &members))
     {
-        let successors = successors(own);
-        return Some(commit(own[0].0.request, DeployStep::Keep { successors }));
+        return None;
     }
     let broken = members
         .iter()
         .find(|it| judge(view, it) == Some(Trial::Failed));
-    if let Some(broken) = broken.and_then(|(placement, _)| observed(view, placement))
-        && !waiting.iter().any(|own| is_about_to_be_kept(view, own))
-    {
+    if let Some(broken) = broken.and_then(|(placement, _)| observed(view, placement)) {
         let job = Job::Deploy(DeployJob::Fail, broken.id);
         return Some(Action::Run(broken.host.id, job));
     }
@@ -100,6 +100,24 @@ pub(super) fn decide(
         finish()
     };
     Some(commit(first, step))
+}
+
+/// Returns true while a service with its own data is about to leave a deploy, which must not fail before that.
+pub fn is_keeping(view: &View<'_>, service: &ComposeService) -> bool {
+    let members = Vec::from_iter(view.cluster.undecided_with(service));
+    by_service(&members)
+        .values()
+        .any(|own| match is_ready(view, own) {
+            true => keep(view, &project_containers(view, service), own, &members).is_some(),
+            false => is_about_to_be_kept(view, own, &members),
+        })
+}
+
+/// Returns true if a service has passed, and its clients switch only with those of the whole project.
+pub(super) fn is_ready_to_wait(view: &View<'_>, service: &ComposeService) -> bool {
+    let members = view.cluster.undecided_with(service);
+    let own = Vec::from_iter(members.filter(|(_, member)| member.service == *service));
+    changes_routes(&own) && is_ready(view, &own)
 }
 
 /// Adds the output of a failed health check and the last log lines to the reason for a failure. Takes the engine's responses,
@@ -160,22 +178,83 @@ fn is_ready(view: &View<'_>, service: &[Participant<'_>]) -> bool {
     })
 }
 
-fn has_own_data(service: &[Participant<'_>]) -> bool {
-    let mut successors = service.iter().filter(|(_, member)| member.is_successor());
-    successors.any(|(_, member)| member.has_own_data)
+fn by_service<'a>(members: &[Participant<'a>]) -> BTreeMap<&'a str, Vec<Participant<'a>>> {
+    let mut services = BTreeMap::<_, Vec<_>>::new();
+    for participant in members {
+        let own = services.entry(&*participant.1.service.name).or_default();
+        own.push(*participant);
+    }
+    services
 }
 
-/// Returns true for a service with its own data whose trial ends within seconds, because it has no health check. Its old version
-/// must not get that data only because another service was quicker to fail.
-fn is_about_to_be_kept(view: &View<'_>, service: &[Participant<'_>]) -> bool {
-    let mut successors = service.iter().filter(|(_, member)| member.is_successor());
-    has_own_data(service)
-        && successors.all(|participant @ (placement, member)| {
-            member.is_on_trial()
-                && judge(view, participant) != Some(Trial::Failed)
-                && observed(view, placement)
-                    .is_some_and(|it| it.health() == "none" && !it.state.is_paused())
+/// Returns the step with which a service that is ready succeeds by itself, if it has its own data.
+fn keep(
+    view: &View<'_>,
+    project: &[Arc<Container>],
+    service: &[Participant<'_>],
+    members: &[Participant<'_>],
+) -> Option<DeployStep> {
+    let renamed = former_owners(view, service, members)?;
+    missed_replica(view, project, service)
+        .is_none()
+        .then(|| DeployStep::Keep {
+            successors: successors(service),
+            renamed,
         })
+}
+
+/// Returns `None` unless a service has its own data, and can stay when all others return. Otherwise returns the surplus containers
+/// whose data it has taken, and which must therefore not return.
+fn former_owners(
+    view: &View<'_>,
+    service: &[Participant<'_>],
+    members: &[Participant<'_>],
+) -> Option<BTreeSet<RequestId>> {
+    let former = overlap::former_writers(view, service, members);
+    let mut successors = service.iter().filter(|(_, member)| member.is_successor());
+    let has_rival = |(placement, _): &Participant<'_>| {
+        let mut own = placement.ingress.iter();
+        own.any(|it| {
+            conflicts::rivals(view.cluster, placement.team.as_ref(), it)
+                .next()
+                .is_some()
+        })
+    };
+    let may_stay = (!former.is_empty() || successors.clone().any(|(_, it)| it.has_own_data))
+        && former.iter().all(|(_, member)| member.is_surplus)
+        && !successors.any(has_rival);
+    may_stay.then(|| former.iter().map(|(it, _)| it.request).collect())
+}
+
+/// Returns true for a service with its own data whose trial ends within seconds, because it has no health check.
+fn is_about_to_be_kept(
+    view: &View<'_>,
+    service: &[Participant<'_>],
+    members: &[Participant<'_>],
+) -> bool {
+    let successors = Vec::from_iter(service.iter().filter(|(_, member)| member.is_successor()));
+    let is_unchecked = |participant @ (placement, _): &&Participant<'_>| {
+        judge(view, participant) != Some(Trial::Failed)
+            && observed(view, placement)
+                .is_some_and(|it| it.health() == "none" && it.state == RunState::Running)
+    };
+    successors.iter().all(is_unchecked)
+        && successors
+            .iter()
+            .any(|it| judge(view, it) == Some(Trial::Waiting))
+        && former_owners(view, service, members).is_some()
+}
+
+/// Returns true if a service has other routes or ports than before, or a new one has any.
+fn changes_routes(service: &[Participant<'_>]) -> bool {
+    let is_new = service.iter().all(|(_, member)| !member.is_predecessor());
+    let before = service
+        .first()
+        .filter(|_| !is_new)
+        .and_then(|(it, _)| it.ingress.as_ref());
+    service
+        .iter()
+        .any(|(other, _)| other.ingress.as_ref() != before)
 }
 
 /// Gives their clients to the services whose health others wait for, because those may need the new version to become healthy.
@@ -189,12 +268,11 @@ fn early_switch(
     let dependents = dependents.filter(|(_, member)| member.is_successor());
     let needed = awaited(dependents.filter_map(|(it, _)| observed(view, it)), HEALTHY);
     let service = ready.iter().find(|own| {
-        let (first, member) = own[0];
-        needed.contains(&member.service.name)
+        needed.contains(&own[0].1.service.name)
             && own
                 .iter()
                 .any(|(_, it)| it.is_successor() && !it.is_switched)
-            && own.iter().all(|(other, _)| other.ingress == first.ingress)
+            && !changes_routes(own)
     })?;
     let successors = successors(service);
     (view.cluster.deploys_whole_projects()).then_some(DeployStep::Switch { successors })

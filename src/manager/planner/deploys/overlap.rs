@@ -9,15 +9,19 @@ use api_compat::containers::create::PortChoice;
 use api_compat::extensions::update_order::{Order, is_data};
 use api_compat::extensions::{labels, values};
 use api_compat::json::view::View as Json;
-use flotilla_model::deploy::{ComposeService, Role};
+use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{NodeId, Placement, PortOrigin, VolumeLocation};
 use flotilla_state::Participant;
+use jiff::SignedDuration;
 
 use super::admission::{Update, is_stopped_for_dependency};
 use super::{COMPLETED, awaited, is_among, is_replica, project_containers, service_of};
 use crate::scheduler::CreateInput;
 use crate::view::View;
+
+/// A container that is younger than this may be from the command that is running.
+const NEW_TIME: SignedDuration = SignedDuration::from_secs(10);
 
 /// A volume or a path, with its node unless all nodes have the same data.
 type Data = (String, Option<NodeId>);
@@ -49,6 +53,47 @@ pub fn must_stop_for<'a>(view: &View<'a>, container: &Container) -> Vec<Particip
     blockers
         .filter_map(|(it, _)| view.cluster.in_deploy(it.request))
         .collect()
+}
+
+/// Returns the predecessors of other services that have to stop first, and whose data this service writes to only from now on.
+pub(super) fn former_writers<'a>(
+    view: &View<'_>,
+    service: &[Participant<'_>],
+    members: &[Participant<'a>],
+) -> Vec<Participant<'a>> {
+    let data = |(placement, _): &Participant<'_>| {
+        let container = placement.container.and_then(|id| view.inventory.get(&id));
+        container.map(|it| data_of(view, it)).unwrap_or_default()
+    };
+    let stopping = members
+        .iter()
+        .filter(|(_, it)| it.is_predecessor() && it.stops_first);
+    let mut stopping = Vec::from_iter(stopping.copied());
+    if stopping.is_empty() || !view.cluster.deploys_whole_projects() {
+        return Vec::new();
+    }
+    let [new, old] = [DeployMember::is_successor, DeployMember::is_predecessor].map(|has_role| {
+        BTreeSet::from_iter(service.iter().filter(|(_, it)| has_role(it)).flat_map(data))
+    });
+    let taken = &new - &old;
+    stopping.retain(|other| !taken.is_empty() && !taken.is_disjoint(&data(other)));
+    stopping
+}
+
+/// Returns true if a container that has just started writes to the same data as an older one.
+pub(super) fn has_new_writer(
+    view: &View<'_>,
+    service: &ComposeService,
+    container: &Container,
+) -> bool {
+    let data = data_of(view, container);
+    project_containers(view, service).iter().any(|other| {
+        let is_new = |it: &Arc<Placement>| view.now.duration_since(it.at) < NEW_TIME;
+        other.state.is_up()
+            && other.created_nanos > container.created_nanos
+            && view.cluster.placement_of(other.id).is_some_and(is_new)
+            && !data.is_disjoint(&data_of(view, other))
+    })
 }
 
 /// Returns the target of a mount that the new container would write to, and that no other container of the project writes to.
@@ -99,7 +144,10 @@ pub(super) fn obstacle(
     }
     let container = replaced.container.and_then(|id| view.inventory.get(&id));
     let label = container.and_then(|it| it.label(labels::EXCLUSIVE));
-    if replaced.if_lost.is_exclusive_by_default
+    // A volume that fails over sets the same flag, but keeps both containers on its node.
+    let writes_shared =
+        |it: &Arc<Container>| data_of(view, it).iter().any(|(_, node)| node.is_none());
+    if (replaced.if_lost.is_exclusive_by_default && container.is_none_or(writes_shared))
         || label.as_deref().and_then(values::boolean) == Some(true)
     {
         return Some("it is exclusive".to_owned());

@@ -7,7 +7,8 @@ use flotilla_state::{Cause, Cluster};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    COMPLETED, HEALTHY, abandonment, awaited, is_among, observed, project_containers, service_of,
+    COMPLETED, HEALTHY, abandonment, awaited, is_among, observed, outcome, project_containers,
+    service_of,
 };
 use crate::scheduler::successor::predecessor_in;
 use crate::view::View;
@@ -72,11 +73,25 @@ pub fn is_in_transition(view: &View<'_>, caller: &Caller, project: &str) -> bool
     });
     all.retain(|(_, member)| member.is_undecided());
     is_changing
+        || unseen_successor(view, caller, project).is_some()
         || all.first().is_some_and(|(_, member)| {
             let project = project_containers(view, &member.service);
             has_passed(view.cluster, &member.service)
                 || abandonment::failure(view, &project, &all).is_some()
         })
+}
+
+/// Returns the name of a successor that this manager has not observed. Compose would not start what a list leaves out.
+pub fn unseen_successor(view: &View<'_>, caller: &Caller, project: &str) -> Option<String> {
+    let mut members = view.cluster.deploys_in(project);
+    let (placement, _) = members.find(|(placement, member)| {
+        member.is_successor()
+            && caller.sees(placement.team.as_ref())
+            && placement
+                .container
+                .is_some_and(|id| view.inventory.get(&id).is_none())
+    })?;
+    Some(placement.name.clone())
 }
 
 /// Returns true if all clients have switched, and the deploy only waits for more containers. A list of its project ends it.
@@ -145,6 +160,7 @@ pub fn is_start_pending(view: &View<'_>, service: &ComposeService, started: Requ
         .all(|(member, _)| member.service != *service)
         && open.any(|(placement, _)| placement.request == started)
         && awaited(unstarted.iter().map(|(_, it)| *it), HEALTHY).contains(&service.name)
+        && !outcome::is_ready_to_wait(view, service)
 }
 
 /// Returns the failure of the deploy that a successor was created in.
@@ -186,9 +202,11 @@ pub fn is_releasing(view: &View<'_>, service: &ComposeService) -> bool {
 /// Returns true while Compose is between the create and the rename of one of a project's containers.
 pub fn is_replacing(view: &View<'_>, service: &ComposeService) -> bool {
     let project = project_containers(view, service);
-    project
-        .iter()
-        .any(|it| predecessor_in(&it.name()).is_some())
+    let mut placements = project.iter().filter_map(|it| view.placement_of(it));
+    placements.any(|it| {
+        predecessor_in(&it.name).is_some()
+            && view.now.duration_since(it.at) < abandonment::SWAP_TIMEOUT
+    })
 }
 
 /// Returns true while containers on reachable nodes are being removed or restored after a deploy.

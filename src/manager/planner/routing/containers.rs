@@ -12,7 +12,8 @@ use flotilla_state::connections::STARTUP_TIMEOUT;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    HTTPS, Site, are_encrypted, avoid_shutdowns, http, protocol_of, proxy_protocol_of, relay_key,
+    HTTPS, Site, Standing, are_encrypted, avoid_shutdowns, http, protocol_of, proxy_protocol_of,
+    relay_key,
 };
 
 /// An engine that restarts with `live-restore` resets the health to `starting`. That is taken to be the cause if a container has
@@ -55,7 +56,7 @@ fn site(id: PortId, group: ServiceId, members: Vec<GroupMember<'_>>) -> Option<S
     let has_https_port = ingress.port(Protocol::Tcp, HTTPS).is_some();
     let ready_by = members.iter().filter_map(|member| member.ready_by).max();
     Some(Site {
-        is_withheld: members.iter().all(|member| member.placement.is_withheld()),
+        standing: members.iter().map(|it| standing(it.placement)).min()?,
         created: members.iter().map(|member| member.placement.at).min()?,
         listen: spec.listen,
         routing: ingress::Service {
@@ -71,6 +72,14 @@ fn site(id: PortId, group: ServiceId, members: Vec<GroupMember<'_>>) -> Option<S
             wakes: false,
         },
     })
+}
+
+fn standing(placement: &Placement) -> Standing {
+    match placement.deploy.as_ref().filter(|member| !member.serves()) {
+        None => Standing::Serving,
+        Some(member) if member.is_successor() => Standing::Coming,
+        Some(_) => Standing::Leaving,
+    }
 }
 
 fn member<'a>(

@@ -51,11 +51,19 @@ pub fn protocol_of(port: PortId) -> Protocol {
 
 /// A service or a group of containers behind a port.
 struct Site {
-    /// True if a deploy keeps clients away from all its containers. Another group may have the same routes then.
-    is_withheld: bool,
+    standing: Standing,
     created: Timestamp,
     listen: Option<IpAddr>,
     routing: ingress::Service,
+}
+
+/// Orders the groups that have the same route or port during a deploy. The first gets the clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    Serving,
+    /// Its containers are on trial, so clients can wait for them.
+    Coming,
+    Leaving,
 }
 
 /// Returns the routing of an ingress port. `tasks_of` lists a service's running containers, and `find` returns an observed
@@ -71,7 +79,7 @@ pub fn ingress_port(
         .filter_map(|service| service_site(cluster, id, service, &tasks_of(service)))
         .chain(containers::sites(cluster, id, &find))
         .collect();
-    sites.sort_by_key(|site| (site.is_withheld, site.created));
+    sites.sort_by_key(|site| (site.standing, site.created));
     let oldest = sites.first()?;
     let address = oldest.listen;
     if oldest.routing.http.is_none() {
@@ -101,7 +109,7 @@ fn service_site(
         connections::startup_deadline(cluster, service.id).or(wakes.then_some(Timestamp::MAX));
     let has_https_port = service.spec.ingress(Protocol::Tcp, HTTPS).is_some();
     Some(Site {
-        is_withheld: false,
+        standing: Standing::Serving,
         created: service.created_at,
         listen: spec.listen,
         routing: ingress::Service {

@@ -35,9 +35,7 @@ pub(super) fn may_concern(proxy: &Proxy, exchange: &Exchange) -> bool {
     matches!(
         exchange.route.operation,
         O::ContainerStart | O::ContainerStop | O::ContainerRemove | O::ContainerRename
-    ) && (cluster.has_deploys()
-        || !cluster.failed_deploys().is_empty()
-        || is_composes_stop(exchange))
+    ) && (cluster.has_deploys() || !cluster.failed_deploys().is_empty() || may_be_of_up(exchange))
 }
 
 /// Starts, stops, removes or renames a container.
@@ -54,6 +52,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 .or_else(|| view.find_rescheduled(&name))
         })
     };
+    let mut _stopping = None;
     if let Some(placement) = find() {
         match placement.deploy.as_deref() {
             Some(member) if member.is_successor() => {
@@ -61,7 +60,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 deploys.conclude(project, &exchange.peer.caller).await;
             }
             None if is_composes_stop(&exchange) => {
-                deploys.spare(&placement).await.map_err(from_manager)?;
+                _stopping = deploys.spare(&placement).await.map_err(from_manager)?;
             }
             _ => {}
         }
@@ -177,6 +176,7 @@ async fn start(
             member.replica,
             without_values(&error.message)
         );
+        deploys.until_kept(&member.service).await;
         deploys
             .step_unless_ended(request, DeployStep::Fail { reason })
             .await
@@ -277,6 +277,12 @@ fn check_not_protected(proxy: &Proxy, id: ContainerId, name: &str) -> Result<(),
 fn full_id(exchange: &Exchange) -> Option<ContainerId> {
     let mut segments = exchange.request.uri().path().split('/');
     segments.find_map(|segment| segment.parse().ok())
+}
+
+/// Returns true for a stop or start that may come before the first create of an `up`.
+fn may_be_of_up(exchange: &Exchange) -> bool {
+    is_composes_stop(exchange)
+        || (exchange.route.operation == Operation::ContainerStart && is_of_compose(exchange))
 }
 
 /// Returns true for a stop that may be part of an `up`, which removes a surplus replica or an orphan that way.
