@@ -62,3 +62,42 @@ pub fn defect(container: &Container) -> Option<String> {
         |code| format!("exited with code {code}"),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::inventory::Details;
+    use serde_json::json;
+
+    use super::Trial::{Failed, Passed, Waiting};
+    use super::*;
+    use crate::view::testing::World;
+
+    #[test]
+    fn a_container_passes_by_its_health_or_by_its_age() {
+        let mut world = World::new(1);
+        for (state, status, seconds, may_complete, expected) in [
+            ("created", "Created", None, false, Waiting),
+            ("running", "Up 1 second", Some(4), false, Waiting),
+            ("running", "Up 5 seconds", Some(5), false, Passed),
+            ("running", "Up 1 second (healthy)", Some(0), false, Passed),
+            (
+                "running",
+                "Up 1 hour (health: starting)",
+                Some(3600),
+                false,
+                Waiting,
+            ),
+            ("running", "Up 1 second (unhealthy)", Some(1), false, Failed),
+            ("exited", "Exited (0) 1 second ago", Some(9), false, Failed),
+            ("exited", "Exited (0) 1 second ago", None, true, Passed),
+            ("exited", "Exited (3) 1 second ago", None, true, Failed),
+        ] {
+            let item =
+                json!({"Id": "a".repeat(64), "Names": ["/web"], "State": state, "Status": status});
+            let mut container = Container::clone(&world.lists_container(1, &item));
+            container.details = Some(Details::default());
+            let age = seconds.map(SignedDuration::from_secs);
+            assert_eq!(judge(&container, age, may_complete), expected, "{status}");
+        }
+    }
+}
