@@ -62,6 +62,7 @@ impl Projects {
                         .await?;
                 }
             }
+            self.check_room(stack, &mut target, &rollout)?;
             if is_dry_run {
                 return self.preview(stack, &target, &rollout);
             }
@@ -111,6 +112,7 @@ impl Projects {
             } else {
                 of_containers = self.plan_containers(project, revision, &specs).await?;
             }
+            self.check_room(project, &mut target, &rollout)?;
             let mut plan = if is_dry_run {
                 self.preview(project, &target, &rollout)?
             } else {
@@ -171,6 +173,24 @@ impl Projects {
         Box::pin(begin)
             .await
             .or_else(|error| earlier().ok_or(error))
+    }
+
+    /// Has the obsolete services removed first, if only that makes room for the others.
+    fn check_room(
+        &self,
+        project: &ProjectKey,
+        target: &mut Target,
+        rollout: &Rollout,
+    ) -> Result<(), Error> {
+        let fits = |target: &Target| {
+            let plan = self.preview(project, target, rollout)?;
+            Ok::<_, Error>(plan.changes.iter().all(|it| it.obstacle.is_none()))
+        };
+        if !target.obsolete.is_empty() && !fits(target)? {
+            target.lacks_room = true;
+            target.lacks_room = fits(target)?;
+        }
+        Ok(())
     }
 
     fn preview(

@@ -31,6 +31,8 @@ pub struct Target {
     pub services: Vec<TargetService>,
     /// The services to remove.
     pub obsolete: BTreeSet<ServiceId>,
+    /// True if the services do not fit beside the obsolete ones, which therefore go first.
+    pub lacks_room: bool,
 }
 
 /// A validated spec.
@@ -74,6 +76,7 @@ impl Target {
         let mut target = Self {
             files: own.map(|file| StackChange::Reinstate(file.id)).collect(),
             services: Vec::new(),
+            lacks_room: false,
             obsolete: current
                 .iter()
                 .filter(|service| !specs.contains_key(&service.name))
@@ -123,7 +126,10 @@ impl Planner<'_> {
         let removal =
             |it: &&Arc<Service>| PlannedChange::new("service", &it.name, "remove", String::new());
         lines.extend(obsolete.iter().map(removal));
-        for service in obsolete.extract_if(.., |it| is_renamed(view.cluster, it, target)) {
+        let is_in_the_way = |it: &mut &Arc<Service>| {
+            !runs_once(it) && (target.lacks_room || is_renamed(view.cluster, it, target))
+        };
+        for service in obsolete.extract_if(.., is_in_the_way) {
             self.remove_now(&mut draft, rollout, service)?;
         }
         // A route may pass to another service, so a change can depend on a later one. A route or port can depend on a removal.
@@ -371,7 +377,6 @@ fn is_renamed(cluster: &Cluster, old: &Service, target: &Target) -> bool {
     let held = old.spec.read().map(|it| claims(&it)).unwrap_or_default();
     let mut specs = target.services.iter().filter_map(|it| read(&it.spec).ok());
     !held.is_empty()
-        && !runs_once(old)
         && specs
             .any(|it| cluster.service_named(&it.name).is_none() && !held.is_disjoint(&claims(&it)))
 }
