@@ -23,7 +23,9 @@ use crate::snapshot::deploys::{replicas, routed};
 
 /// The number of requests in an `up` that replaces all containers.
 const REQUESTS: u64 = 17;
-/// The time within which the old containers are gone after an `up`, without faults.
+/// The time within which every ingress has the routes of a deploy, without faults.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time within which the old containers are gone after an `up` that mixes creates and starts. They stay for 3 seconds.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time within which a rollback has ended whose response was lost.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_mins(15);
@@ -207,9 +209,11 @@ impl Workload for Deploys {
     fn check(&self) -> Phase<'_> {
         Box::pin(async {
             self.check_whole()?;
+            self.up(Release::new(LAST_VERSION), None).await?;
+            eventually(ROUTING_TIMEOUT, || self.check_whole()).await?;
             let last = Release {
                 is_mixed: true,
-                ..Release::new(LAST_VERSION)
+                ..Release::new(LAST_VERSION + 1)
             };
             self.up(last, None).await?;
             eventually(CLEANUP_TIMEOUT, || self.check_whole()).await?;
