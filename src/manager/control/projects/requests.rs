@@ -62,7 +62,7 @@ impl Projects {
                         .await?;
                 }
             }
-            self.check_room(stack, &mut target, &rollout)?;
+            self.check_capacity(stack, &mut target, &rollout)?;
             if is_dry_run {
                 return self.preview(stack, &target, &rollout);
             }
@@ -112,7 +112,7 @@ impl Projects {
             } else {
                 of_containers = self.plan_containers(project, revision, &specs).await?;
             }
-            self.check_room(project, &mut target, &rollout)?;
+            self.check_capacity(project, &mut target, &rollout)?;
             let mut plan = if is_dry_run {
                 self.preview(project, &target, &rollout)?
             } else {
@@ -175,8 +175,8 @@ impl Projects {
             .or_else(|error| earlier().ok_or(error))
     }
 
-    /// Has the obsolete services removed first, if only that makes room for the others.
-    fn check_room(
+    /// Has the obsolete services removed first, if only that frees enough capacity for the others.
+    fn check_capacity(
         &self,
         project: &ProjectKey,
         target: &mut Target,
@@ -187,8 +187,8 @@ impl Projects {
             Ok::<_, Error>(plan.changes.iter().all(|it| it.obstacle.is_none()))
         };
         if !target.obsolete.is_empty() && !fits(target)? {
-            target.lacks_room = true;
-            target.lacks_room = fits(target)?;
+            target.lacks_capacity = true;
+            target.lacks_capacity = fits(target)?;
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(crate) type Reasons =
 enum PlacementOutcome {
     /// The task has a node, or no longer needs one.
     Placed,
-    /// No node has capacity for it, but its predecessor would make room if it has one.
+    /// No node has capacity for it, but its predecessor would free enough if it has one.
     NoCapacity,
     /// The attempt failed.
     Later,
@@ -158,7 +158,7 @@ impl Services {
         }
     }
 
-    /// Returns false if stopping a task's predecessor would not make room for it.
+    /// Returns false if stopping a task's predecessor would not free enough capacity.
     fn is_worth_evicting(&self, term: &Term, waiting: &Waiting) -> bool {
         let image = self.image_for_task(&waiting.spec.task.container.image);
         let mut simulation = ScaleUpSimulation::new(term.log.expected(), self.core.as_caller());

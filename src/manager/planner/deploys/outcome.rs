@@ -80,7 +80,7 @@ pub(super) fn decide(
     }
     let broken = members
         .iter()
-        .find(|it| judge(view, it) == Some(Trial::Failed));
+        .find(|it| evaluate(view, it) == Some(Trial::Failed));
     if let Some(broken) = broken.and_then(|(placement, _)| observed(view, placement)) {
         let job = Job::Deploy(DeployJob::Fail, broken.id);
         return Some(Action::Run(broken.host.id, job));
@@ -154,8 +154,8 @@ fn successors(members: &[Participant<'_>]) -> BTreeSet<RequestId> {
     successors.map(|(placement, _)| placement.request).collect()
 }
 
-/// Judges a member, if it is a successor.
-fn judge(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Trial> {
+/// Evaluates a member, if it is a successor.
+fn evaluate(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Trial> {
     let Role::Successor { running_since } = member.role else {
         return None;
     };
@@ -167,14 +167,14 @@ fn judge(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Trial
         && (order_of(view, container) == Order::StopFirst
             || container.label(labels::COMPOSE_REPLACE).is_none());
     let age = running_since.map(|since| view.now.duration_since(since));
-    Some(trial::judge(container, age, may_complete))
+    Some(trial::evaluate(container, age, may_complete))
 }
 
 /// Returns true if the client has replaced the containers of a service, and all new ones are good.
 fn is_ready(view: &View<'_>, service: &[Participant<'_>]) -> bool {
     service.iter().all(|participant @ (placement, member)| {
         !member.awaits_swap(&placement.name)
-            && judge(view, participant).is_none_or(|trial| trial == Trial::Passed)
+            && evaluate(view, participant).is_none_or(|trial| trial == Trial::Passed)
     })
 }
 
@@ -234,14 +234,14 @@ fn is_about_to_be_kept(
 ) -> bool {
     let successors = Vec::from_iter(service.iter().filter(|(_, member)| member.is_successor()));
     let is_unchecked = |participant @ (placement, _): &&Participant<'_>| {
-        judge(view, participant) != Some(Trial::Failed)
+        evaluate(view, participant) != Some(Trial::Failed)
             && observed(view, placement)
                 .is_some_and(|it| it.health() == "none" && it.state == RunState::Running)
     };
     successors.iter().all(is_unchecked)
         && successors
             .iter()
-            .any(|it| judge(view, it) == Some(Trial::Waiting))
+            .any(|it| evaluate(view, it) == Some(Trial::Waiting))
         && former_owners(view, service, members).is_some()
 }
 

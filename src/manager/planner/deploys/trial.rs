@@ -15,8 +15,8 @@ pub(crate) enum Trial {
     Failed,
 }
 
-/// Judges a container that has run for `age`. If it `may_complete`, it may be a job, and an exit with 0 is a success.
-pub(crate) fn judge(
+/// Evaluates a container that has run for `age`. If it `may_complete`, it may be a job, and an exit with 0 is a success.
+pub(crate) fn evaluate(
     container: &Container,
     age: Option<SignedDuration>,
     may_complete: bool,
@@ -97,7 +97,11 @@ mod tests {
             let mut container = Container::clone(&world.lists_container(1, &item));
             container.details = Some(Details::default());
             let age = seconds.map(SignedDuration::from_secs);
-            assert_eq!(judge(&container, age, may_complete), expected, "{status}");
+            assert_eq!(
+                evaluate(&container, age, may_complete),
+                expected,
+                "{status}"
+            );
         }
     }
 }

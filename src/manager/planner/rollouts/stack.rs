@@ -32,7 +32,7 @@ pub struct Target {
     /// The services to remove.
     pub obsolete: BTreeSet<ServiceId>,
     /// True if the services do not fit beside the obsolete ones, which therefore go first.
-    pub lacks_room: bool,
+    pub lacks_capacity: bool,
 }
 
 /// A validated spec.
@@ -76,7 +76,7 @@ impl Target {
         let mut target = Self {
             files: own.map(|file| StackChange::Reinstate(file.id)).collect(),
             services: Vec::new(),
-            lacks_room: false,
+            lacks_capacity: false,
             obsolete: current
                 .iter()
                 .filter(|service| !specs.contains_key(&service.name))
@@ -127,7 +127,7 @@ impl Planner<'_> {
             |it: &&Arc<Service>| PlannedChange::new("service", &it.name, "remove", String::new());
         lines.extend(obsolete.iter().map(removal));
         let is_in_the_way = |it: &mut &Arc<Service>| {
-            !runs_once(it) && (target.lacks_room || is_renamed(view.cluster, it, target))
+            !runs_once(it) && (target.lacks_capacity || is_renamed(view.cluster, it, target))
         };
         for service in obsolete.extract_if(.., is_in_the_way) {
             self.remove_now(&mut draft, rollout, service)?;
