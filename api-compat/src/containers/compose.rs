@@ -8,7 +8,8 @@ use crate::json::view::View;
 /// The name of the engine that runs a container, which `docker compose ps` prints. Added to responses, never stored.
 pub const ENGINE: &str = "com.docker.compose.engine";
 const SERVICE: &str = "com.docker.compose.service";
-const HOOK: &str = "com.docker.compose.hook";
+/// The label of a container that runs a hook.
+pub const HOOK: &str = "com.docker.compose.hook";
 
 /// Returns true for a container that runs a lifecycle hook such as `pre_start`. It has its service's labels but is not
 /// a replica.

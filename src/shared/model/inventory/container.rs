@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use api_compat::containers::compose;
 use api_compat::containers::dns::ContainerDns;
@@ -36,6 +36,23 @@ const SIGNAL_EFFECT_NANOS: u64 = 15_000_000_000;
 /// The accepted times in seconds since the Unix epoch, from 1843 to 2255. Sums and differences of such times in
 /// nanoseconds fit an `i64`, whatever an engine reports.
 const VALID_TIMESTAMPS: RangeInclusive<i64> = -4_000_000_000..=9_000_000_000;
+
+/// The labels that deploys read of all containers in a project, several times a second.
+const CACHED_LABELS: [&str; 10] = [
+    labels::COMPOSE_PROJECT,
+    labels::COMPOSE_SERVICE,
+    labels::COMPOSE_CONFIG,
+    labels::COMPOSE_IMAGE,
+    labels::COMPOSE_DEPENDS_ON,
+    labels::COMPOSE_ONE_OFF,
+    labels::COMPOSE_REPLACE,
+    compose::HOOK,
+    labels::UPDATE,
+    labels::ROUTE,
+];
+
+/// The names and values of some labels.
+type Labels = Box<[(&'static str, Box<str>)]>;
 
 /// The details that an inspect adds to a list item.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -206,6 +223,8 @@ pub struct Container {
     /// The engine's status text, used while the time of its start or end is unknown.
     status_text: Box<str>,
     item: Template,
+    /// Those of [`CACHED_LABELS`] that it has, once one of them has been read.
+    cached_labels: OnceLock<Labels>,
 }
 
 /// Returns the index key of a label: the hash of `key=value`, or of `key` alone.
@@ -326,6 +345,7 @@ impl Container {
             },
             status,
             item,
+            cached_labels: OnceLock::new(),
         };
         Ok((container, head))
     }
@@ -405,6 +425,7 @@ impl Container {
         };
         let label = (labels::SUPERSEDED, &*superseded.name);
         self.item = self.item.superseded(&known_as, &shown_as, label)?;
+        self.cached_labels = OnceLock::new();
         self.labels = Box::new([
             label_hash(label.0, Some(label.1)),
             label_hash(label.0, None),
@@ -459,9 +480,21 @@ impl Container {
 
     /// Returns the value of one of its labels.
     pub fn label(&self, key: &str) -> Option<String> {
-        let mut item = Vec::new();
-        self.render(&mut item, ApiVersion::MAX, self.state.as_str(), "");
-        ItemFields::parse(&item).ok()?.label(key).map(str::to_owned)
+        if !CACHED_LABELS.contains(&key) {
+            return self.with_fields(|fields| fields.label(key).map(str::to_owned));
+        }
+        let cached = self.cached_labels.get_or_init(|| {
+            self.with_fields(|fields| {
+                let own = |key| Some((key, fields.label(key)?.into()));
+                CACHED_LABELS.into_iter().filter_map(own).collect()
+            })
+        });
+        let (_, value) = cached.iter().find(|(own, _)| *own == key)?;
+        Some(value.to_string())
+    }
+
+    fn with_fields<T: Default>(&self, read: impl FnOnce(&ItemFields<'_>) -> T) -> T {
+        ItemFields::parse(&self.list_item()).map_or_else(|_| T::default(), |it| read(&it))
     }
 
     /// Returns true if `reference` is a name from a link, with or without the node in front.
