@@ -223,6 +223,13 @@ impl Cluster {
                 pre_deploy::step(self, service, run, step)
             }
             Command::StepDeploy { request, step } => deploys::step(self, request, step),
+            Command::SetComposeAddress {
+                network,
+                service,
+                address,
+            } => Ok(crate::service_addresses::set_compose_address(
+                self, network, service, address,
+            )),
             Command::NoticeRollback { service } => Ok(deploys::notice_rollback(self, &service)),
             Command::Restart { request, run, step } => restarts::restart(self, request, run, step),
             Command::InvalidateCreateSpec { request, leaves } => {

@@ -719,6 +719,15 @@ pub enum Command {
         /// The service of that deploy.
         service: ComposeService,
     },
+    /// Assigns or releases the virtual IP of a Compose service. An assignment is ignored if it has one, or the address is taken.
+    SetComposeAddress {
+        /// The overlay network.
+        network: NetworkId,
+        /// The service, as `PROJECT/SERVICE`.
+        service: String,
+        /// The address, or `None` to release it.
+        address: Option<std::net::Ipv4Addr>,
+    },
     /// Enables swarm mode, or changes the swarm's spec.
     SetSwarm {
         /// The spec as the client sent it.

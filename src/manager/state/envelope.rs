@@ -147,6 +147,8 @@ impl Command {
             && step.is_for_projects()
         {
             PROJECT_DEPLOYS
+        } else if matches!(self, Self::SetComposeAddress { .. }) {
+            PROJECT_DEPLOYS
         } else if matches!(self, Self::StepRecovery { .. }) {
             PAUSED_SERVICES
         } else if let Self::Restart {

@@ -1,4 +1,4 @@
-//! The virtual IPs of services in overlay networks.
+//! The virtual IPs of swarm services and Compose services in overlay networks.
 //!
 //! **Invariant**: an address in a network belongs to at most one service.
 
@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use flotilla_model::{NetworkId, Service, ServiceId};
+use flotilla_model::{NetworkId, Overlay, Service, ServiceId};
 
-use crate::{Cluster, key, services};
+use crate::{Change, Cluster, key, networks, services};
 
 /// Returns the services with a virtual IP in a network, sorted by address.
 pub fn services_in(
@@ -24,7 +24,10 @@ pub fn services_in(
 /// Returns true if a service has this address in a network.
 pub fn is_service_address(cluster: &Cluster, network: NetworkId, address: Ipv4Addr) -> bool {
     let taken = &cluster.index.service_addresses;
-    taken.contains_key(&(network, address))
+    let mut of_compose = overlay(cluster, network)
+        .into_iter()
+        .flat_map(|it| it.compose_addresses.values());
+    taken.contains_key(&(network, address)) || of_compose.any(|own| *own == address)
 }
 
 /// Returns the networks in which the address of a service, or a task behind it, may have changed since `before`.
@@ -64,4 +67,27 @@ pub(super) fn set_address(
         None => service.addresses.remove(&network),
     };
     services::put_service(cluster, service);
+}
+
+/// The same for a Compose service.
+pub(super) fn set_compose_address(
+    cluster: &mut Cluster,
+    network: NetworkId,
+    service: String,
+    address: Option<Ipv4Addr>,
+) -> Change {
+    if let Some(mut overlay) = overlay(cluster, network).cloned() {
+        let all = &mut overlay.compose_addresses;
+        match address {
+            Some(address) if is_service_address(cluster, network, address) => {}
+            Some(address) => _ = all.entry(service).or_insert(address),
+            None => _ = all.remove(&service),
+        }
+        networks::change_overlay(cluster, network, overlay);
+    }
+    Change::Network(network)
+}
+
+fn overlay(cluster: &Cluster, network: NetworkId) -> Option<&Overlay> {
+    cluster.network(network)?.overlay.as_ref()
 }

@@ -51,13 +51,16 @@ pub fn decide(
     };
     let reply = |response: Option<Vec<u8>>| response.map_or(Decision::Ignore, Decision::Reply);
     let client = names.client(sender);
+    if names.expects(sender) && names.depends_on_client(&client, &query.name) {
+        return Decision::Wait;
+    }
     let addresses = names.addresses(&client, &query.name);
     if !addresses.is_empty() {
         if query.kind != TYPE::A || !query.is_internet {
             return reply(query.empty(RCODE::NoError));
         }
         let first = std::mem::replace(rotation, rotation.wrapping_add(1));
-        return reply(query.with_addresses(addresses, first, transport));
+        return reply(query.with_addresses(&addresses, first, transport));
     }
     let address = reversed(&query.name);
     if let Some(name) = address.and_then(|it| names.name_of(&client, it)) {

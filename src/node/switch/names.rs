@@ -35,6 +35,8 @@ struct Table {
     suffix: String,
     by_name: BTreeMap<String, Vec<Ipv4Addr>>,
     by_address: BTreeMap<Ipv4Addr, String>,
+    /// For each name of a virtual IP that [is for others](VirtualAddress::is_for_others): the containers that have it, by name.
+    replicas: BTreeMap<String, BTreeMap<String, Ipv4Addr>>,
     /// The addresses that belong to the network.
     blocks: Vec<Subnet>,
 }
@@ -114,13 +116,37 @@ impl Names {
 
     /// Resolves a lower-case name, which may end in `.NETWORK`. Returns no addresses if the client's networks lack it.
     #[must_use]
-    pub fn addresses(&self, client: &Client, name: &str) -> &[Ipv4Addr] {
+    pub fn addresses(&self, client: &Client, name: &str) -> Cow<'_, [Ipv4Addr]> {
+        let Some((table, name)) = self.find(client, name) else {
+            return Cow::default();
+        };
+        let own_address = || {
+            let container = self.tables[&self.network].by_address.get(&client.address)?;
+            table.replicas.get(name)?.get(container)
+        };
+        let Some(own) = own_address() else {
+            return Cow::Borrowed(&table.by_name[name]);
+        };
+        let members = table.by_name.get(&format!("tasks.{name}"));
+        let others = members.into_iter().flatten().filter(|it| *it != own);
+        Cow::Owned([own].into_iter().chain(others).copied().collect())
+    }
+
+    /// Returns true if the addresses of a name depend on which container the client is.
+    #[must_use]
+    pub fn depends_on_client(&self, client: &Client, name: &str) -> bool {
+        self.find(client, name)
+            .is_some_and(|(table, name)| table.replicas.contains_key(name))
+    }
+
+    /// Returns the first of the client's networks that has a name, and the name without that of the network.
+    fn find<'a>(&self, client: &Client, name: &'a str) -> Option<(&Table, &'a str)> {
         let tables = || client.networks.iter().filter_map(|it| self.tables.get(it));
-        let plain = tables().find_map(|table| table.by_name.get(name));
-        let found = plain.or_else(|| {
-            tables().find_map(|table| table.by_name.get(name.strip_suffix(&table.suffix)?))
-        });
-        found.map_or(&[], Vec::as_slice)
+        let plain = tables().map(|table| (table, name));
+        let qualified = tables().filter_map(|it| Some((it, name.strip_suffix(&it.suffix)?)));
+        plain
+            .chain(qualified)
+            .find(|(table, name)| table.by_name.contains_key(*name))
     }
 
     /// Reverse-resolves an address in one of the client's networks to `NAME.NETWORK`, as an engine does.
@@ -150,6 +176,7 @@ impl Table {
         let mut by_name = index_members(members, false);
         by_name.extend(index_members(members, true));
         by_name.extend(index_services(services));
+        let replicas = index_replicas(members, services);
         let mut by_address = BTreeMap::new();
         let members = members.iter().map(|it| (it.address, &it.names));
         for (address, names) in members.chain(services.iter().map(|it| (it.address, &it.names))) {
@@ -161,6 +188,7 @@ impl Table {
             suffix: format!(".{}", network.to_ascii_lowercase()),
             by_name,
             by_address,
+            replicas,
             blocks,
         }
     }
@@ -178,6 +206,24 @@ fn index_members(members: &[NetworkMember], healthy: bool) -> BTreeMap<String, V
         }
     }
     by_name
+}
+
+/// See [`Table::replicas`].
+fn index_replicas(
+    members: &[NetworkMember],
+    services: &[VirtualAddress],
+) -> BTreeMap<String, BTreeMap<String, Ipv4Addr>> {
+    let names = services.iter().filter(|it| it.is_for_others);
+    let names = names.flat_map(|it| &it.names);
+    let mut all = BTreeMap::from_iter(names.map(|it| (it.to_ascii_lowercase(), BTreeMap::new())));
+    for member in members {
+        for name in &member.names {
+            if let Some(replicas) = all.get_mut(&name.to_ascii_lowercase()) {
+                replicas.insert(member.names[0].clone(), member.address);
+            }
+        }
+    }
+    all
 }
 
 /// Indexes virtual IPs by service name, and their members by `tasks.NAME`. Services may share an alias.
@@ -229,8 +275,10 @@ pub(crate) mod tests {
         names_with(own, &json!({}))
     }
 
-    fn resolve<'a>(names: &'a Names, name: &str) -> &'a [Ipv4Addr] {
-        names.addresses(&names.client(Ipv4Addr::new(10, 99, 1, 7)), name)
+    fn resolve(names: &Names, name: &str) -> Vec<Ipv4Addr> {
+        names
+            .addresses(&names.client(Ipv4Addr::new(10, 99, 1, 7)), name)
+            .into_owned()
     }
 
     #[test]
@@ -248,7 +296,7 @@ pub(crate) mod tests {
         });
         let names = Names::new(&serde_json::from_value(configuration).expect("a configuration"));
         let check = |name: &str, expected: &[&str]| {
-            let found = resolve(&names, name).iter().map(ToString::to_string);
+            let found = resolve(&names, name).into_iter().map(|it| it.to_string());
             assert_eq!(found.collect::<Vec<_>>(), expected, "{name}");
         };
         check("web", &["10.99.0.2"]);
@@ -263,10 +311,30 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn only_other_containers_get_the_virtual_ip_of_a_compose_service() {
+        let web = json!({"address": "10.99.0.2", "names": ["web"], "members": ["10.99.2.2"], "is_for_others": true});
+        let names = names_with(
+            "new,web=10.99.1.2! old,web=10.99.2.2 proxy=10.99.1.3",
+            &json!({"virtual_addresses": [web]}),
+        );
+        for (client, name, expected) in [
+            ([1, 3], "web", &[[0, 2]][..]),
+            ([1, 2], "web", &[[1, 2], [2, 2]]),
+            ([1, 2], "web.ov", &[[1, 2], [2, 2]]),
+            ([2, 2], "web", &[[2, 2]]),
+        ] {
+            let address = |[third, fourth]: [u8; 2]| Ipv4Addr::new(10, 99, third, fourth);
+            let found = names.addresses(&names.client(address(client)), name);
+            let expected = Vec::from_iter(expected.iter().copied().map(address));
+            assert_eq!(*found, expected, "{client:?} {name}");
+        }
+    }
+
+    #[test]
     fn unhealthy_containers_resolve_only_as_a_fallback() {
         let check = |members: &str, name: &str, expected: &[&str]| {
             let found = names(members);
-            let found = resolve(&found, name).iter().map(ToString::to_string);
+            let found = resolve(&found, name).into_iter().map(|it| it.to_string());
             assert_eq!(found.collect::<Vec<_>>(), expected, "{name} of {members}");
         };
         check("web=10.0.0.1 web=10.0.0.2!", "web", &["10.0.0.1"]);

@@ -60,7 +60,7 @@ pub fn remove(configuration: &mut Configuration, gone: &[Ipv4Addr]) {
 }
 
 /// Returns the short ID among a member's names. The first name is the container's, which a deploy changes while it serves.
-fn identity(member: &NetworkMember) -> &str {
+pub(crate) fn identity(member: &NetworkMember) -> &str {
     let is_short_id =
         |name: &&String| name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let short_id = member.names.iter().skip(1).find(is_short_id);

@@ -13,6 +13,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use crate::netlink::{Socket, link, nftables, route};
+use crate::owners::identity;
 use crate::{Configuration, Subnet};
 
 /// The maximum number of backends per service. One nftables batch holds about 400 rules.
@@ -23,7 +24,7 @@ pub const MAX_MEMBERS: usize = 300;
 pub struct Services {
     /// The backends of each virtual IP.
     backends: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
-    /// The backends that may have connections, with their container names.
+    /// The backends that may have connections, with the identities of their containers.
     connected: BTreeMap<Ipv4Addr, Option<String>>,
     /// Set once the common table exists: whether it lets the switch route between containers.
     is_router: Option<bool>,
@@ -113,14 +114,14 @@ impl Services {
     }
 }
 
-/// Returns the addresses in use, with their container names.
+/// Returns the addresses in use, with the identities of their containers.
 fn owners<'a>(
     desired: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     configuration: &'a Configuration,
 ) -> BTreeMap<Ipv4Addr, Option<&'a str>> {
     let members = desired.values().flatten().map(|address| (*address, None));
     let running = configuration.members.iter();
-    let running = running.map(|member| (member.address, member.names.first().map(String::as_str)));
+    let running = running.map(|member| (member.address, Some(identity(member))));
     let mut owners: BTreeMap<_, _> = members.collect();
     owners.extend(running);
     owners

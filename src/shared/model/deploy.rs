@@ -264,7 +264,16 @@ pub fn predecessor_name(replica: &str, request: RequestId) -> String {
 
 /// Returns the replica in a [`predecessor_name`]. The ID in it may be that of a placement from before a reschedule.
 pub fn replica_of_predecessor(name: &str) -> Option<&str> {
-    let (replica, id) = name.rsplit_once(".old-")?;
+    without_suffix(name, ".old-")
+}
+
+/// Returns the replica in a name that a container has only during a deploy.
+pub fn replica_of(name: &str) -> Option<&str> {
+    replica_of_predecessor(name)
+}
+
+fn without_suffix<'a>(name: &'a str, marker: &str) -> Option<&'a str> {
+    let (replica, id) = name.rsplit_once(marker)?;
     (id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(replica)
 }
 

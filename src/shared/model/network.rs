@@ -1,6 +1,7 @@
 //! Cluster networks. Each has one record and one ID, however many engines have a copy.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use flotilla_protocol::Subnet;
 use jiff::Timestamp;
@@ -88,6 +89,9 @@ pub struct Overlay {
     /// The numbers of removed nodes, oldest first. Containers there may still use those addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<u32>,
+    /// The virtual IPs of the Compose services that start first, by `PROJECT/SERVICE`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub compose_addresses: BTreeMap<String, Ipv4Addr>,
 }
 
 /// The state of a network on engines.

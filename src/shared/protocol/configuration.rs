@@ -183,6 +183,10 @@ pub struct VirtualAddress {
     /// Addresses of the backends that get new connections if the hosts of all members are silent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fallbacks: Vec<Ipv4Addr>,
+    /// True if the service's own containers resolve its names to themselves and the members, as they would on one engine. They
+    /// may bind to that address, or look for their peers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_others: bool,
 }
 
 const fn healthy() -> bool {

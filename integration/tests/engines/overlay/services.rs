@@ -27,6 +27,7 @@ fn route_to(joined: &mut Joined<'_>, members: &[Ipv4Addr]) -> Result<()> {
             names: vec!["web".to_owned()],
             members: members.to_vec(),
             fallbacks: Vec::new(),
+            is_for_others: false,
         }];
     })
 }

@@ -29,7 +29,7 @@ use api_compat::containers::compose;
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels;
 use api_compat::extensions::update_order::{self, Order};
-use flotilla_model::deploy::ComposeService;
+use flotilla_model::deploy::{ComposeService, replica_of};
 use flotilla_model::inventory::Container;
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{NodeId, Placement, TeamName};
@@ -91,14 +91,25 @@ pub fn service_of(view: &View<'_>, container: &Container) -> Option<ComposeServi
 
 /// Returns true if a service's project changes as a whole, because one of its running services starts first.
 pub fn is_deployed_whole(view: &View<'_>, service: &ComposeService) -> bool {
-    let starts_first = |container: &Arc<Container>| {
-        container.state.is_up()
-            && is_replica(container)
-            && order_of(view, container) != Order::StopFirst
-    };
+    let is_reason = |it: &Arc<Container>| it.state.is_up() && starts_first(view, it);
     view.cluster.deploys_whole_projects()
         && (view.cluster.undecided_with(service).next().is_some()
-            || project_containers(view, service).iter().any(starts_first))
+            || project_containers(view, service).iter().any(is_reason))
+}
+
+/// Returns true for a replica that is to serve until its successor is ready.
+pub(crate) fn starts_first(view: &View<'_>, container: &Container) -> bool {
+    is_replica(container) && order_of(view, container) != Order::StopFirst
+}
+
+/// Returns the name that a container has outside a deploy.
+pub(crate) fn replica_name(view: &View<'_>, container: &Container) -> String {
+    let member = view
+        .placement_of(container)
+        .and_then(|it| it.deploy.as_ref());
+    let name = container.name();
+    let replica = member.map(|it| &*it.replica).or(replica_of(&name));
+    replica.unwrap_or(&name).to_owned()
 }
 
 /// Returns the order of a container whose labels name none.
@@ -197,7 +208,7 @@ fn is_among(container: &Container, services: &BTreeSet<String>) -> bool {
 }
 
 /// Returns false for a container of `docker compose run` or of a hook.
-fn is_replica(container: &Container) -> bool {
+pub(crate) fn is_replica(container: &Container) -> bool {
     !is_hook(container) && !compose::is_one_off(|name| container.label(name))
 }
 

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::{Action, Job};
 use crate::overlay::{Program, SwitchImage};
-use crate::view::{View, overlay};
+use crate::view::{View, compose_addresses, overlay};
 
 /// Removes orphaned networks from a node.
 pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
@@ -90,6 +90,7 @@ pub(super) fn parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
     if actions.is_empty() {
         actions.extend(next_switch_upgrade(view, id));
     }
+    actions.extend(compose_addresses::change(view, id).map(Action::Commit));
     actions
 }
 

@@ -759,6 +759,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
             mtu: 1450,
             numbers: numbers.collect(),
             former: Vec::new(),
+            compose_addresses: Default::default(),
         }
     };
     // Node 1 created its bridge under a different node ID.

@@ -7,6 +7,7 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+pub(crate) mod compose_addresses;
 mod container_names;
 mod containers;
 mod exit_causes;

@@ -80,6 +80,7 @@ pub fn new_overlay(
         is_encrypted: wanted.is_encrypted,
         numbers: BTreeMap::new(),
         former: Vec::new(),
+        compose_addresses: Default::default(),
     })
 }
 
@@ -499,13 +500,6 @@ fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Op
     let membership = memberships.find(|membership| membership.network == network)?;
     // Engines also resolve a container's short ID.
     let short_id = container.id.to_string()[..12].to_owned();
-    let given = membership.aliases.iter().map(|alias| alias.to_string());
-    let joined_as = view.cluster.placement_of(container.id);
-    let joined_as = joined_as.and_then(|placement| placement.aliases.get(&network));
-    // The aliases of a connect replace those of the create.
-    let is_replaced = joined_as.is_some();
-    let given = given.filter(|_| !is_replaced);
-    let joined_as = joined_as.into_iter().flatten().cloned();
     // A task has its service's name and aliases, and each of them resolves with `tasks.` before it too.
     let of_service = membership.aliases.iter().filter(|_| container.is_task());
     let of_service = of_service.filter(|alias| !alias.starts_with("tasks."));
@@ -513,7 +507,9 @@ fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Op
     let dns = container.details.as_ref().and_then(|it| it.dns.as_ref());
     let hostname = dns.and_then(|dns| dns.hostname.clone());
     let mut names = vec![container.name()];
-    let aliases = given.chain(joined_as).chain(of_service);
+    let aliases = aliases(view, container, network)
+        .into_iter()
+        .chain(of_service);
     for name in aliases.chain([short_id]).chain(hostname) {
         if !names.contains(&name) {
             names.push(name);
@@ -536,6 +532,19 @@ fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Op
             healthy: view.accepts_connections(container),
             location: location.map(|(mac, host)| Location { mac, host }),
         },
+    })
+}
+
+/// Returns a container's aliases in a network. Those of a connect replace those of the create.
+pub(super) fn aliases(view: &View<'_>, container: &Container, network: NetworkId) -> Vec<String> {
+    let placement = view.cluster.placement_of(container.id);
+    let of_connect = placement.and_then(|it| it.aliases.get(&network)).cloned();
+    of_connect.unwrap_or_else(|| {
+        let memberships = container.overlay_memberships.iter();
+        let own = memberships.filter(|it| it.network == network);
+        own.flat_map(|it| &it.aliases)
+            .map(ToString::to_string)
+            .collect()
     })
 }
 

@@ -7,11 +7,14 @@ use std::sync::Arc;
 
 use api_compat::swarm::service_spec::{EndpointMode, ServiceSpec};
 use flotilla_model::inventory::Container;
-use flotilla_model::{Network, NetworkId, Owner, Placement, Service, Task};
+use flotilla_model::{Network, NetworkId, Owner, Placement, Service, SubnetLayout, Task};
 use flotilla_protocol::VirtualAddress;
 use flotilla_state::{connections, service_addresses};
 
-use super::View;
+use super::{View, compose_addresses};
+
+/// Addresses skipped at the start of a subnet: the network address and the conventional gateway.
+const RESERVED_ADDRESSES: u32 = 2;
 
 impl View<'_> {
     /// Returns the overlay networks in which a service needs a virtual IP.
@@ -35,9 +38,24 @@ impl View<'_> {
                 names: names_in(self, network, service),
                 members,
                 fallbacks,
+                is_for_others: false,
             }
         });
-        addresses.collect()
+        let of_compose = compose_addresses::in_network(self, network);
+        addresses.chain(of_compose).collect()
+    }
+
+    /// Returns the first free virtual IP at or after the hash of a service's identifier. A service that rejoins gets the same
+    /// address, and a removed service's address, which clients may have cached, is not reused next.
+    pub fn free_virtual_address(&self, network: &Network, service: &str) -> Option<Ipv4Addr> {
+        let block = SubnetLayout::of(network.overlay.as_ref()?)?.services();
+        let first = u32::from(block.first()) + RESERVED_ADDRESSES;
+        let count = u32::from(block.last()) - first + 1;
+        let fnv_1a = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        let begin = service.bytes().fold(0x811c_9dc5, fnv_1a) % count;
+        (0..count)
+            .map(|step| Ipv4Addr::from(first + (begin + step) % count))
+            .find(|it| !service_addresses::is_service_address(self.cluster, network.id, *it))
     }
 
     /// Returns true if the container is running, healthy and not a stopping task.
@@ -65,8 +83,7 @@ fn names_in(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<Strin
     names
 }
 
-/// Returns the addresses of the tasks that accept new connections, and those of the others that could. Tasks on nodes
-/// that are about to shut down come second, and those whose engine may only be restarting come last.
+/// Returns the addresses of the tasks that accept new connections, and those of the others that could.
 fn backend_addresses(
     view: &View<'_>,
     network: NetworkId,
@@ -78,6 +95,16 @@ fn backend_addresses(
     let forgotten = service.recovery.map(|_| view.forgotten_tasks(service.id));
     let containers = containers.chain(forgotten.iter().flatten());
     let able: Vec<_> = containers.filter(|one| can_serve(view, one)).collect();
+    by_node_rank(view, network, able)
+}
+
+/// Divides backends into members and fallbacks. Those on nodes that are about to shut down come second, and those whose engine
+/// may only be restarting come last.
+pub(super) fn by_node_rank(
+    view: &View<'_>,
+    network: NetworkId,
+    able: Vec<&Arc<Container>>,
+) -> (Vec<Ipv4Addr>, Vec<Ipv4Addr>) {
     let rank = |one: &Container| {
         let node = one.host.id;
         (

@@ -51,6 +51,7 @@ pub fn overlay(subnet: &str, range: Option<&str>) -> Overlay {
         is_encrypted: false,
         numbers: BTreeMap::new(),
         former: Vec::new(),
+        compose_addresses: Default::default(),
     }
 }
 

@@ -93,6 +93,7 @@ fn any_overlay(subnet: u8) -> Overlay {
         is_encrypted: false,
         numbers: BTreeMap::from([(node(subnet), 1 + u32::from(subnet))]),
         former: Vec::new(),
+        compose_addresses: Default::default(),
     }
 }
 

@@ -364,6 +364,7 @@ fn add_overlay(number: u8, subnet: &str, reported: &[(u8, u32)]) -> Command {
             is_encrypted: false,
             numbers: numbers.collect(),
             former: Vec::new(),
+            compose_addresses: Default::default(),
         }),
     }
 }

@@ -58,6 +58,7 @@ fn a_service_has_one_address_in_a_network_for_as_long_as_it_joins_it() {
             is_encrypted: false,
             numbers: BTreeMap::new(),
             former: Vec::new(),
+            compose_addresses: Default::default(),
         }),
     });
     let address = |world: &World| {
