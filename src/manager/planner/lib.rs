@@ -24,4 +24,5 @@ pub mod routes;
 pub mod routing;
 pub mod scheduler;
 pub mod sockets;
+pub mod trial;
 pub mod view;

@@ -11,9 +11,8 @@ use api_compat::swarm::task_files::TaskFile;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
 use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
-use flotilla_planner::requests::services::rotation_plan::{
-    Trial, may_change, plan, reload_order, trial,
-};
+use flotilla_planner::requests::services::rotation_plan::{may_change, plan, reload_order, trial};
+use flotilla_planner::trial::{PERIOD, Trial};
 use flotilla_planner::view::View;
 use flotilla_planner::view::services;
 use flotilla_runtime::clock;
@@ -32,8 +31,6 @@ use crate::services::task_files::WithFiles;
 const MAX_CONCURRENCY: usize = 16;
 /// Timeout for one task.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the first task has to run after its signal before the others get theirs.
-const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
 type RotatedServices = BTreeMap<ServiceId, RotatedService>;
 
@@ -160,9 +157,9 @@ impl Services {
                 continue;
             }
             match self.watch_trial(&first).await {
-                Trial::Running => break,
-                Trial::Stopped => {}
-                Trial::Failed => return Err(failed()),
+                Some(Trial::Failed) => return Err(failed()),
+                Some(_) => break,
+                None => {}
             }
         }
         let rest = running.iter().chain(&order.others);
@@ -173,14 +170,11 @@ impl Services {
     }
 
     /// Returns how a task does in the time after its signal.
-    async fn watch_trial(&self, task: &Task) -> Trial {
-        let mut last = Trial::Running;
-        let ended = self.core.until_state(|_| {
-            last = self.core.view(|view| trial(view, task));
-            last != Trial::Running
-        });
-        let _ = tokio::time::timeout(TRIAL_PERIOD, ended).await;
-        last
+    async fn watch_trial(&self, task: &Task) -> Option<Trial> {
+        let current = || self.core.view(|view| trial(view, task));
+        let has_ended = |_: &Cluster| matches!(current(), None | Some(Trial::Failed));
+        let _ = tokio::time::timeout(PERIOD, self.core.until_state(has_ended)).await;
+        current()
     }
 
     async fn reload_in_time(&self, task: &Task, new: &NewFile, signal: &str) -> Option<String> {

@@ -7,7 +7,6 @@
 //! | `overlap` | whether it can run beside its predecessor, and when that stops otherwise |
 //! | [`membership`] | which other containers join or leave |
 //! | [`requests`] | what a client's request means during a deploy |
-//! | [`trial`] | whether one new container is good |
 //! | [`outcome`] | whether a deploy has succeeded or failed |
 //! | `abandonment` | whether its client has gone |
 //! | `jobs` | what the engines have to do for each role |
@@ -20,7 +19,6 @@ pub mod membership;
 pub mod outcome;
 mod overlap;
 pub mod requests;
-pub mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -14,7 +14,6 @@ use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Placement, RequestId};
 use flotilla_state::{Command, DeployStep, Participant};
 
-use super::trial::{self, Trial};
 use super::{
     DeployJob, HEALTHY, Version, abandonment, awaited, is_replica, membership, observed, order_of,
     overlap, project_containers, version,
@@ -22,6 +21,7 @@ use super::{
 use crate::history::failed_tasks::last_lines;
 use crate::reconcile::{Action, Job, Progress};
 use crate::routing::conflicts;
+use crate::trial::{self, Trial};
 use crate::view::View;
 
 /// The size limit for the log, and for the output of a health check, in the reason for a failure.
@@ -166,15 +166,14 @@ fn evaluate(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Tr
         && !placement.if_lost.restarts
         && (order_of(view, container) == Order::StopFirst
             || container.label(labels::COMPOSE_REPLACE).is_none());
-    let age = running_since.map(|since| view.now.duration_since(since));
-    Some(trial::evaluate(container, age, may_complete))
+    Some(trial::of_container(container, running_since, may_complete))
 }
 
 /// Returns true if the client has replaced the containers of a service, and all new ones are good.
 fn is_ready(view: &View<'_>, service: &[Participant<'_>]) -> bool {
     service.iter().all(|participant @ (placement, member)| {
         !member.awaits_swap(&placement.name)
-            && evaluate(view, participant).is_none_or(|trial| trial == Trial::Passed)
+            && evaluate(view, participant).is_none_or(|trial| trial.has_passed(view.now))
     })
 }
 
@@ -241,7 +240,7 @@ fn is_about_to_be_kept(
     successors.iter().all(is_unchecked)
         && successors
             .iter()
-            .any(|it| evaluate(view, it) == Some(Trial::Waiting))
+            .any(|it| evaluate(view, it).is_some_and(|it| !it.has_passed(view.now)))
         && former_owners(view, service, members).is_some()
 }
 

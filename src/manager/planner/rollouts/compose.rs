@@ -21,13 +21,13 @@ use serde_json::{Value, json};
 
 use super::{RolloutFailure, check_uploads, missing_image};
 use crate::access;
-use crate::deploys::trial::{TRIAL_TIME, defect};
 use crate::deploys::{self, observed, requests, services_and_jobs, was_stopped};
 use crate::files::stored;
 use crate::revisions::compose::{Replica, SavedReplica, unobserved};
 use crate::revisions::{SavedService, SavedSpecs, differences};
 use crate::scheduler::Pin;
 use crate::scheduler::successor::predecessor_in;
+use crate::trial::{PERIOD, defect};
 use crate::view::volumes::volume_holders;
 use crate::view::{OriginalImage, View, images, is_anonymous};
 
@@ -240,8 +240,8 @@ pub fn start_outcome(
                 container: Some(container.id),
             }));
         }
-        is_known &= container.health() == "healthy"
-            || (container.health() != "starting" && age >= TRIAL_TIME.unsigned_abs());
+        is_known &=
+            container.health() == "healthy" || (container.health() != "starting" && age >= PERIOD);
     }
     is_known.then_some(Ok(()))
 }

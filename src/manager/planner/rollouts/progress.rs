@@ -9,13 +9,11 @@ use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, ServiceId, Task};
 use flotilla_state::projects::{Awaited, Rollout};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::{RolloutFailure, pre_deploy};
-use crate::view::{TaskObservation, View, services};
-
-/// How long a new task must have run.
-const TRIAL_TIME: SignedDuration = SignedDuration::from_secs(5);
+use crate::trial::{self, PERIOD};
+use crate::view::{View, services};
 
 /// The outcome of a rollout, or of its reversal.
 #[derive(Debug, PartialEq, Eq)]
@@ -161,15 +159,13 @@ fn readiness(view: &View<'_>, rollout: &Rollout, service: &Service, spec: &Servi
     let mut tasks: Vec<_> = current.collect();
     tasks.sort_by_key(|task| task.number);
     let newest: BTreeMap<_, _> = tasks.into_iter().map(|task| (task.slot, task)).collect();
-    let has_lasted = |since: Timestamp| view.now.duration_since(since) >= TRIAL_TIME;
+    let has_lasted = |since: Timestamp| since + PERIOD <= view.now;
     let is_ready = |task: &Task| match task.state {
         // A task that is to be restarted has a successor by now.
         TaskState::Complete => spec.mode.is_job() || has_lasted(task.state_since),
         _ => {
-            !spec.mode.is_job()
-                && task.is_live()
-                && task.ran_at.is_some_and(has_lasted)
-                && services::observe(view, task) == TaskObservation::Running
+            let trial = trial::of_task(task, services::observe(view, task), PERIOD, false);
+            !spec.mode.is_job() && task.is_live() && trial.has_passed(view.now)
         }
     };
     let ready = newest.values().filter(|task| is_ready(task)).count() as u64;

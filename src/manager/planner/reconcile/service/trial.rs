@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api_compat::swarm::service_spec::FailureAction;
-use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Slot, Task, Update};
 use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
-use super::{NextSteps, ObservedTask, ServiceContext, after, restarts, termination, update};
+use super::{NextSteps, ObservedTask, ServiceContext, restarts, termination, update};
+use crate::trial::{self, Trial};
 use crate::view::TaskObservation;
 
 /// The trial period is the update's monitor period, up to this limit.
@@ -129,7 +129,7 @@ pub(super) fn failure<'a>(
     guarded(context)?;
     let current = tasks.iter().rev();
     let mut current = current.take_while(|seen| context.is_current(seen.task));
-    let from_end = current.position(|seen| has_failed(context, seen.task))?;
+    let from_end = current.position(|seen| evaluate(context, seen) == Trial::Failed)?;
     let (until_failure, later) = tasks.split_at(tasks.len() - from_end);
     let failed = until_failure.last()?.task;
     let is_failing = is_available(context, failed.slot, tasks)
@@ -186,11 +186,11 @@ fn is_available(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask<
     takes_tasks && !tasks.iter().any(is_away)
 }
 
-fn has_failed(context: &ServiceContext<'_>, task: &Task) -> bool {
-    let should_keep_running = context.spec.task.restart.condition == RestartCondition::Any;
-    let has_failed = matches!(task.state, TaskState::Failed | TaskState::Rejected)
-        || (task.state == TaskState::Complete && should_keep_running && is_early(context, task));
-    has_failed && task.is_wanted()
+fn evaluate(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> Trial {
+    let may_complete = context.spec.task.restart.condition != RestartCondition::Any
+        || !is_early(context, seen.task);
+    let period = context.update_config().monitor.min(MAX_PERIOD);
+    trial::of_task(seen.task, seen.observation, period, may_complete)
 }
 
 fn is_early(context: &ServiceContext<'_>, task: &Task) -> bool {
@@ -203,11 +203,8 @@ fn has_passed(context: &ServiceContext<'_>, seen: &ObservedTask<'_>, next: &mut 
 
 /// Returns the end of the task's trial period, if it has run until then or is still running.
 fn passes_at(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> Option<Timestamp> {
-    let period = context.update_config().monitor.min(MAX_PERIOD);
-    let end = after(seen.task.ran_at?, period);
-    let passes = match seen.task.has_ended() {
-        true => seen.task.state_since > end && !has_failed(context, seen.task),
-        false => seen.observation == TaskObservation::Running,
-    };
-    passes.then_some(end)
+    match evaluate(context, seen) {
+        Trial::PassesAt(end) => Some(end),
+        Trial::Waiting | Trial::Completed | Trial::Failed => None,
+    }
 }

@@ -14,6 +14,7 @@ use flotilla_state::{Cluster, NewFile};
 
 use crate::requests::Error;
 use crate::requests::services::spec_change::read;
+use crate::trial::{self, Trial};
 use crate::view::{TaskObservation, View, services};
 
 /// Chooses the rotation method for each service that uses the file. `team` is the client's.
@@ -100,32 +101,15 @@ pub fn reload_order(view: &View<'_>, service: ServiceId) -> ReloadOrder {
     }
 }
 
-/// The state of a task that has got the new data before the others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trial {
-    /// Nothing is known to be wrong.
-    Running,
-    /// The cluster has stopped it for another reason, so it proves nothing.
-    Stopped,
-    /// It has ended by itself, or was found unhealthy.
-    Failed,
-}
-
-/// Returns the state of a task's trial.
-pub fn trial(view: &View<'_>, task: &Task) -> Trial {
-    match view.cluster.task(task.service, task.id) {
-        Some(task) if task.is_live() => Trial::Running,
-        Some(task)
-            if task.is_wanted()
-                && matches!(task.state, TaskState::Failed | TaskState::Complete) =>
-        {
-            Trial::Failed
-        }
-        Some(_) => Trial::Stopped,
+/// Evaluates a task that has got the new data before the others. Returns `None` if the cluster has stopped it for another reason, so
+/// that it proves nothing.
+pub fn trial(view: &View<'_>, task: &Task) -> Option<Trial> {
+    let Some(task) = view.cluster.task(task.service, task.id) else {
         // Without a task history, the record of a failed task is removed at once.
-        None if reload_order(view, task.service).is_restarting => Trial::Failed,
-        None => Trial::Stopped,
-    }
+        return (reload_order(view, task.service).is_restarting).then_some(Trial::Failed);
+    };
+    let trial = trial::of_task(task, services::observe(view, task), trial::PERIOD, false);
+    (task.is_live() || trial == Trial::Failed).then_some(trial)
 }
 
 fn check_replaceable(cluster: &Cluster, new: &NewFile, spec: &ServiceSpec) -> Result<(), Error> {
