@@ -14,6 +14,7 @@ use flotilla_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::envelope::PROJECT_DEPLOYS;
 use crate::projects::pre_deploy;
 use crate::refusal::{Change, Refusal};
 use crate::task_ports::TaskPort;
@@ -392,7 +393,10 @@ pub(super) fn update_service(
             .as_ref()
             .is_some_and(|it| it.state == UpdateState::Paused && !it.is_proven);
     if !keeps_previous {
-        service.previous = is_kept.then_some(before.spec);
+        let leaves_broken = rollback.is_some()
+            && cluster.feature_level() >= PROJECT_DEPLOYS
+            && has_broken_spec(cluster, &before);
+        service.previous = (is_kept && !leaves_broken).then_some(before.spec);
     }
     service.update = match service.job_iteration == before.job_iteration {
         true => new_update(cluster, &service, rollback, is_paused_on_trial),
@@ -410,10 +414,7 @@ fn keeps_previous(cluster: &Cluster, service: &Service, change: &ServiceChange) 
     match change {
         ServiceChange::Unchanged(_) => service.previous.is_some(),
         ServiceChange::Settings(_) | ServiceChange::Tasks(_) => {
-            cluster.feature_level() >= SAFE_UPDATES
-                && (service.fallback().is_some()
-                    || has_failed_trial(cluster, service)
-                    || cluster.awaits_pre_deploy(service.id))
+            cluster.feature_level() >= SAFE_UPDATES && has_broken_spec(cluster, service)
         }
         ServiceChange::JobRun(_)
         | ServiceChange::NextJobRun(_)
@@ -421,20 +422,32 @@ fn keeps_previous(cluster: &Cluster, service: &Service, change: &ServiceChange) 
     }
 }
 
-/// Returns true if tasks of the current version have failed, and none has proven it.
+/// Returns true if a service's spec is nothing to return to, because it has failed or has never run.
+pub(crate) fn has_broken_spec(cluster: &Cluster, service: &Service) -> bool {
+    service.fallback().is_some()
+        || has_failed_trial(cluster, service)
+        || cluster.awaits_pre_deploy(service.id)
+}
+
+/// Returns true if tasks of the current version have failed or found no node, and none has proven it.
 fn has_failed_trial(cluster: &Cluster, service: &Service) -> bool {
-    let is_failure = |task: &Arc<Task>| {
-        service.is_current(task)
-            && task.is_wanted()
-            && matches!(task.state, TaskState::Failed | TaskState::Rejected)
+    let current = || {
+        cluster
+            .tasks_of(service.id)
+            .filter(|task| service.is_current(task) && task.is_wanted())
     };
+    let has_failed =
+        current().any(|it| matches!(it.state, TaskState::Failed | TaskState::Rejected));
+    let has_no_node = cluster.feature_level() >= PROJECT_DEPLOYS
+        && current().any(|task| task.is_waiting())
+        && current().all(|task| task.ran_at.is_none());
     let update = service.update.as_ref();
     update.is_some_and(|it| it.state == UpdateState::Updating && !it.is_proven)
         && service
             .previous
             .as_ref()
             .is_some_and(|it| it.version != service.spec.version)
-        && cluster.tasks_of(service.id).any(is_failure)
+        && (has_failed || has_no_node)
 }
 
 pub(super) fn scale_service(

@@ -211,11 +211,11 @@ impl Draft {
             StackChange::Update(id, change) => {
                 let service = services::expect_service(cluster, id)?;
                 let is_unchanged = matches!(change, ServiceChange::Unchanged(_));
-                // A spec that has failed or never run is nothing to return to.
-                let proven = service.fallback().or(service
-                    .previous
-                    .as_ref()
-                    .filter(|_| cluster.awaits_pre_deploy(id)));
+                let is_broken = match cluster.deploys_whole_projects() {
+                    true => services::has_broken_spec(cluster, service),
+                    false => service.fallback().is_some() || cluster.awaits_pre_deploy(id),
+                };
+                let proven = service.previous.as_ref().filter(|_| is_broken);
                 let before = proven.unwrap_or(&service.spec).clone();
                 let command = cluster
                     .pre_deploy(id)
