@@ -70,7 +70,7 @@ pub(crate) async fn with_output(host: &Host, container: ContainerId, reason: Str
         host.within(READ_TIMEOUT, host.inspect_container(&container)),
         host.within(READ_TIMEOUT, host.container_log(&container, LOG_LINES)),
     );
-    flotilla_planner::deploys::outcome::with_output(
+    flotilla_planner::rollouts::output::with_output(
         reason,
         inspect.ok().as_deref(),
         log.ok().as_deref(),

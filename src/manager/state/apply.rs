@@ -222,7 +222,7 @@ impl Cluster {
             Command::StepPreDeploy { service, run, step } => {
                 pre_deploy::step(self, service, run, step)
             }
-            Command::StepDeploy { request, step } => deploys::step(self, request, step),
+            Command::StepDeploy { request, step } => deploys::steps::step(self, request, step),
             Command::SetComposeAddress {
                 network,
                 service,
@@ -230,7 +230,9 @@ impl Cluster {
             } => Ok(crate::service_addresses::set_compose_address(
                 self, network, service, address,
             )),
-            Command::NoticeRollback { service } => Ok(deploys::notice_rollback(self, &service)),
+            Command::NoticeRollback { service } => {
+                Ok(deploys::outcome::notice_rollback(self, &service))
+            }
             Command::Restart { request, run, step } => restarts::restart(self, request, run, step),
             Command::InvalidateCreateSpec { request, leaves } => {
                 moves::invalidate_create_spec(self, request, leaves)

@@ -7,11 +7,13 @@
 //! | [`images`] | which image a restored service gets |
 //! | [`pre_deploy`] | when a service's migration runs, and what waits for it |
 //! | [`progress`] | whether a stack's rollout has succeeded or failed |
+//! | [`output`] | what a failed container has printed |
 //! | [`compose`] | the containers that the rollback of a project replaces |
 
 pub mod capacity;
 pub mod compose;
 pub mod images;
+pub mod output;
 pub mod pre_deploy;
 pub mod progress;
 pub mod stack;

@@ -1,0 +1,259 @@
+//! The steps of a deploy.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::deploy::{Acknowledged, ComposeService, DeployMember, Role, predecessor_name};
+use flotilla_model::{Placement, RequestId};
+use serde::{Deserialize, Serialize};
+
+use super::outcome::{complete, redirects, restore_dependents, roll_back};
+use super::{rename, store, undecided};
+use crate::{Change, Cluster, Refusal, placements};
+
+/// A step of the deploy in which a placement takes part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeployStep {
+    /// The client has asked to stop the predecessor.
+    AcknowledgeStop {
+        /// The requested stop timeout.
+        seconds: Option<i32>,
+    },
+    /// The client has asked to remove the predecessor, which gives up its name.
+    AcknowledgeRemoval,
+    /// The leader is about to ask the engine to stop the predecessor.
+    SendStop,
+    /// The engine has responded to that.
+    StopAnswered,
+    /// The successor is running.
+    Running,
+    /// The client is probably waiting for something, so its time begins again.
+    Extend,
+    /// The predecessor has to stop now, because a container that conflicts with it is to start.
+    Yield,
+    /// A client has listed the project.
+    Notice,
+    /// A container that the client has created before the deploy began becomes a successor.
+    Add {
+        /// Its service.
+        service: ComposeService,
+    },
+    /// A container that the client is removing becomes a predecessor without a successor.
+    Spare {
+        /// Its service.
+        service: ComposeService,
+        /// See [`DeployMember::stops_first`].
+        stops_first: bool,
+    },
+    /// The successors of some services get the clients. If those are all successors, surplus containers lose theirs too.
+    Switch {
+        /// Those that are known to be healthy. The step is refused if their services have others.
+        successors: BTreeSet<RequestId>,
+    },
+    /// Like `Succeed`, but only for the placement's service.
+    Keep {
+        /// Those that are known to be healthy. The step is refused if the service has others.
+        successors: BTreeSet<RequestId>,
+        /// The surplus containers whose data it has taken. They are retired too.
+        renamed: BTreeSet<RequestId>,
+    },
+    /// The successors take over.
+    Succeed {
+        /// Those that are known to be healthy. The step is refused if there are others.
+        successors: BTreeSet<RequestId>,
+    },
+    /// The predecessors are restored.
+    Fail {
+        /// The cause.
+        reason: String,
+    },
+    /// Like `Fail`, because a client has asked to stop the successor.
+    Interrupt,
+    /// The container becomes an ordinary one: it is restored, or a job, or surplus and not removed after all.
+    Leave,
+}
+
+impl DeployStep {
+    /// Returns true if the step exists only in the deploys of whole projects.
+    pub(crate) const fn is_for_projects(&self) -> bool {
+        matches!(
+            self,
+            Self::Yield
+                | Self::Notice
+                | Self::Add { .. }
+                | Self::Spare { .. }
+                | Self::Switch { .. }
+                | Self::Keep { .. }
+        )
+    }
+}
+
+/// Applies a step. It is refused if the placement no longer has the role that the step is about.
+pub(crate) fn step(
+    cluster: &mut Cluster,
+    request: RequestId,
+    step: DeployStep,
+) -> Result<Change, Refusal> {
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    let stale = Refusal::DeployChanged {
+        name: placement.name.clone(),
+    };
+    let Some(mut member) = placement.deploy.take().map(|member| *member) else {
+        let member = late_member(cluster, &placement, step).ok_or(stale)?;
+        store(cluster, placement, member);
+        return Ok(Change::Placement(request));
+    };
+    let is_undecided = member.is_undecided();
+    match (step, &mut member.role) {
+        (DeployStep::AcknowledgeStop { seconds }, Role::Predecessor { acknowledged, .. }) => {
+            *acknowledged = Acknowledged::Stop.max(*acknowledged);
+            member.stop_seconds = seconds;
+            store(cluster, placement, member);
+        }
+        (DeployStep::AcknowledgeRemoval, Role::Predecessor { acknowledged, .. }) => {
+            *acknowledged = Acknowledged::Removal;
+            rename(
+                cluster,
+                &mut placement,
+                predecessor_name(&member.replica, request),
+            );
+            store(cluster, placement, member);
+        }
+        (DeployStep::SendStop, Role::Predecessor { .. }) => {
+            count_stops(cluster, placement, member, 1)
+        }
+        (DeployStep::StopAnswered, _) => count_stops(cluster, placement, member, -1),
+        (DeployStep::Running, Role::Successor { running_since }) => {
+            running_since.get_or_insert(cluster.now);
+            store(cluster, placement, member);
+        }
+        (DeployStep::Extend, _) if is_undecided => store(cluster, placement, member),
+        (DeployStep::Yield, Role::Predecessor { .. }) => {
+            member.stops_late = false;
+            store(cluster, placement, member);
+        }
+        (DeployStep::Notice, _) => {
+            for (placement, mut member) in undecided(cluster, &member.service) {
+                member.is_listed = true;
+                store(cluster, placement, member);
+            }
+        }
+        (DeployStep::Switch { successors }, _) if is_undecided => {
+            let mut members = undecided(cluster, &member.service);
+            if successors != successors_in(&members) {
+                let ready = members
+                    .iter()
+                    .filter(|(it, _)| successors.contains(&it.request));
+                let services = BTreeSet::from_iter(ready.map(|(_, it)| it.service.clone()));
+                members.retain(|(_, member)| services.contains(&member.service));
+            }
+            if successors != successors_in(&members) {
+                return Err(stale);
+            }
+            for (placement, mut member) in members {
+                member.is_switched = true;
+                store(cluster, placement, member);
+            }
+        }
+        (
+            DeployStep::Keep {
+                successors,
+                renamed,
+            },
+            _,
+        ) if is_undecided => {
+            let (own, others): (Vec<_>, Vec<_>) = undecided(cluster, &member.service)
+                .into_iter()
+                .partition(|(it, other)| {
+                    other.service == member.service || renamed.contains(&it.request)
+                });
+            if successors != successors_in(&own) {
+                return Err(stale);
+            }
+            let stopped = own.iter().flat_map(|(_, it)| it.stopped_dependents.clone());
+            let stopped = BTreeSet::from_iter(stopped);
+            complete(cluster, own);
+            for (placement, mut other) in others {
+                other.stopped_dependents.extend(&stopped);
+                other.kept.push(member.service.name.clone());
+                store(cluster, placement, other);
+            }
+        }
+        (DeployStep::Succeed { successors }, _) if is_undecided => {
+            let members = undecided(cluster, &member.service);
+            if successors != successors_in(&members) {
+                return Err(stale);
+            }
+            complete(cluster, members);
+        }
+        (DeployStep::Fail { reason }, _) if is_undecided => {
+            restore_dependents(cluster, &member.service);
+            roll_back(cluster, member.service, reason, Default::default());
+        }
+        (DeployStep::Interrupt, Role::Successor { .. }) => {
+            let reason = format!("the new {} was stopped", member.replica);
+            let redirects = redirects(cluster, &member.service);
+            // The client that stops the project does not see them.
+            let mut surplus = undecided(cluster, &member.service);
+            surplus.retain(|(_, it)| it.is_surplus && it.is_hidden());
+            complete(cluster, surplus);
+            roll_back(cluster, member.service, reason, redirects);
+        }
+        (DeployStep::Leave, Role::Restored { .. }) => cluster.put(placement),
+        (DeployStep::Leave, Role::Successor { .. }) if cluster.deploys_whole_projects() => {
+            cluster.put(placement);
+        }
+        (DeployStep::Leave, Role::Predecessor { acknowledged, .. })
+            if member.is_surplus && *acknowledged < Acknowledged::Removal =>
+        {
+            cluster.put(placement);
+        }
+        _ => return Err(stale),
+    }
+    Ok(Change::Placement(request))
+}
+
+/// Returns the part of a container that joins a deploy without a create.
+fn late_member(cluster: &Cluster, placement: &Placement, step: DeployStep) -> Option<DeployMember> {
+    let member =
+        |service, role| DeployMember::new(service, placement.name.clone(), role, cluster.now);
+    let member = if let DeployStep::Add { service } = step {
+        let running_since = None;
+        member(service, Role::Successor { running_since })
+    } else if let DeployStep::Spare {
+        service,
+        stops_first,
+    } = step
+    {
+        let role = Role::Predecessor {
+            was_running: true,
+            acknowledged: Acknowledged::Create,
+        };
+        DeployMember {
+            stops_first,
+            stops_late: stops_first,
+            is_surplus: true,
+            ..member(service, role)
+        }
+    } else {
+        return None;
+    };
+    cluster.is_deploy_growing(&member.service).then_some(member)
+}
+
+/// Changes the number of unanswered stops. That is no progress, so a deploy whose stops keep failing times out.
+fn count_stops(
+    cluster: &mut Cluster,
+    mut placement: Placement,
+    mut member: DeployMember,
+    change: i32,
+) {
+    member.unanswered_stops = member.unanswered_stops.saturating_add_signed(change);
+    placement.deploy = Some(Box::new(member));
+    cluster.put(placement);
+}
+
+fn successors_in(members: &[(Placement, DeployMember)]) -> BTreeSet<RequestId> {
+    let successors = members.iter().filter(|(_, member)| member.is_successor());
+    successors.map(|(placement, _)| placement.request).collect()
+}
