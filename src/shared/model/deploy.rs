@@ -246,7 +246,9 @@ impl DeployMember {
     pub fn awaits_swap(&self, name: &str) -> bool {
         match self.role {
             Role::Predecessor { .. } => !self.is_hidden(),
-            Role::Successor { .. } => name != self.replica,
+            Role::Successor { .. } => {
+                name != self.replica && replica_of(name) != Some(&self.replica)
+            }
             Role::Outdated => true,
             Role::Restored { .. } | Role::Retired { .. } => false,
         }
@@ -262,6 +264,11 @@ pub fn predecessor_name(replica: &str, request: RequestId) -> String {
     format!("{replica}.old-{:.8}", request.to_string())
 }
 
+/// Returns the name of a successor whose predecessor still gets the calls for the replica's name.
+pub fn trial_name(replica: &str, request: RequestId) -> String {
+    format!("{replica}.new-{:.8}", request.to_string())
+}
+
 /// Returns the replica in a [`predecessor_name`]. The ID in it may be that of a placement from before a reschedule.
 pub fn replica_of_predecessor(name: &str) -> Option<&str> {
     without_suffix(name, ".old-")
@@ -269,7 +276,7 @@ pub fn replica_of_predecessor(name: &str) -> Option<&str> {
 
 /// Returns the replica in a name that a container has only during a deploy.
 pub fn replica_of(name: &str) -> Option<&str> {
-    replica_of_predecessor(name)
+    replica_of_predecessor(name).or_else(|| without_suffix(name, ".new-"))
 }
 
 fn without_suffix<'a>(name: &'a str, marker: &str) -> Option<&'a str> {

@@ -191,6 +191,10 @@ impl Deploys {
             let _ =
                 tokio::time::timeout(STOP_TIMEOUT, self.stopping.until_unmarked(&project)).await;
         }
+        let must_give_up = |view: &View<'_>| requests::must_give_up_name(view, container);
+        if let Some(request) = container.request.filter(|_| self.core.view(must_give_up)) {
+            self.step_and_rename(request, DeployStep::Withhold).await?;
+        }
         let blockers = |view: &View<'_>| {
             let all = must_stop_for(view, container).into_iter();
             Vec::from_iter(
@@ -260,6 +264,8 @@ impl Deploys {
             }
         };
         let _ = tokio::time::timeout(SWITCH_TIMEOUT, switched).await;
+        let is_renamed = |view: &View<'_>| !requests::is_renaming(view, service);
+        let _ = self.wait(LIST_TIMEOUT, is_renamed).await;
         Ok(())
     }
 
@@ -270,6 +276,16 @@ impl Deploys {
                 !requests::is_cleaning_up(view, service)
             })
             .await;
+    }
+
+    /// Commits a step that renames a container, and waits until its engine has followed.
+    pub async fn step_and_rename(&self, request: RequestId, step: DeployStep) -> Result<(), Error> {
+        self.step_unless_ended(request, step).await?;
+        self.wait(STOP_TIMEOUT, |view| {
+            let placement = view.cluster.placement(request);
+            placement.is_none_or(|it| observed(view, it).is_none_or(|own| own.name() == it.name))
+        })
+        .await
     }
 
     /// Waits for a condition. Fails when the term ends, so that the request is repeated at the next leader.

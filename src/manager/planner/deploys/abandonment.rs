@@ -9,7 +9,7 @@ use flotilla_state::{DeployStep, Participant};
 use jiff::SignedDuration;
 
 use super::requests::is_hidden;
-use super::{COMPLETED, HEALTHY, awaited, is_among, is_hook, observed};
+use super::{COMPLETED, HEALTHY, awaited, is_among, is_hook, observed, replica_name};
 use crate::reconcile::Progress;
 use crate::view::View;
 
@@ -111,7 +111,8 @@ pub(super) fn failure(
             _ => return None,
         };
         // The old containers of a deploy may have been stopped.
-        (!is_hidden(view.cluster, container)).then(|| format!("{} {problem}", container.name()))
+        (!is_hidden(view.cluster, container))
+            .then(|| format!("{} {problem}", replica_name(view, container)))
     })
 }
 

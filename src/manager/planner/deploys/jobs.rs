@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use flotilla_model::deploy::{DeployMember, Role, replica_of_predecessor};
+use flotilla_model::deploy::{DeployMember, Role, replica_of};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Key, Placement};
 use flotilla_state::{Command, DeployStep};
@@ -81,9 +81,7 @@ pub(crate) fn rename(
     container: &Container,
     placement: &Placement,
 ) -> Option<Action> {
-    if placement.deploy.is_none()
-        && replica_of_predecessor(&container.name()) != Some(&placement.name)
-    {
+    if placement.deploy.is_none() && replica_of(&container.name()) != Some(&placement.name) {
         return None;
     }
     let holders = view.inventory.named(&placement.name);

@@ -3,7 +3,7 @@
 use flotilla_model::deploy::{ComposeService, FailedDeploy};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Caller, ContainerId, Placement, RequestId, Resources};
-use flotilla_state::{Cause, Cluster};
+use flotilla_state::{Cause, Cluster, Participant};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
@@ -130,6 +130,32 @@ pub fn is_unproven(cluster: &Cluster, container: &Container) -> bool {
         .filter(|_| cluster.has_deploys())
         .and_then(|request| cluster.in_deploy(request));
     found.is_some_and(|(_, member)| member.is_successor() && container.state != RunState::Created)
+}
+
+/// Returns true if a successor has to give up its name before it starts. An engine resolves the names of its own containers, ready or
+/// not. It leaves other names to the switch of an overlay, which knows the predecessor by that one.
+pub fn must_give_up_name(view: &View<'_>, container: &Container) -> bool {
+    let own = container.request.and_then(|it| view.cluster.in_deploy(it));
+    own.is_some_and(|(placement, member)| {
+        let is_serving = |(_, other): Participant<'_>| {
+            other.is_predecessor() && other.replica == member.replica && other.serves()
+        };
+        container.state == RunState::Created
+            && !container.overlay_memberships.is_empty()
+            && view.cluster.deploys_whole_projects()
+            && member.is_successor()
+            && !member.serves()
+            && placement.name == member.replica
+            && view.cluster.undecided_with(&member.service).any(is_serving)
+    })
+}
+
+/// Returns true while an engine has yet to give one of a project's containers the name that a deploy has chosen.
+pub fn is_renaming(view: &View<'_>, service: &ComposeService) -> bool {
+    project_containers(view, service).iter().any(|container| {
+        let placement = view.placement_of(container);
+        view.is_up(container.host.id) && placement.is_some_and(|it| it.name != container.name())
+    })
 }
 
 /// Returns true while the response to a successor's start has to wait. Only the client's last start waits for the outcome, so that

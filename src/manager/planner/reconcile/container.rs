@@ -6,7 +6,7 @@ use std::time::Duration;
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use api_compat::networks::create::Create;
-use flotilla_model::deploy::replica_of_predecessor;
+use flotilla_model::deploy::replica_of;
 use flotilla_model::inventory::{Classification, ClusterNetwork, Container, RunState};
 use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
@@ -379,11 +379,11 @@ fn has_node_and_name(container: &Container, tombstone: &Tombstone) -> bool {
     tombstone.node == container.host.id && has_reserved_name(container, &tombstone.name)
 }
 
-/// Returns true if the container has this name, or had it before a deploy made it a predecessor or restored it.
+/// Returns true if the container has this name, or one that a deploy has derived from the same.
 fn has_reserved_name(container: &Container, reserved: &str) -> bool {
-    let replica = replica_of_predecessor(reserved).unwrap_or(reserved);
+    let replica = replica_of(reserved).unwrap_or(reserved);
     let mut names = container.names.iter();
-    names.any(|name| replica_of_predecessor(name).unwrap_or(name) == replica)
+    names.any(|name| replica_of(name).unwrap_or(name) == replica)
 }
 
 /// Returns true if the container has exited, so that its resources are free. A container that never started keeps

@@ -8,7 +8,7 @@ pub(crate) mod steps;
 use std::sync::Arc;
 
 use flotilla_model::deploy::{
-    Acknowledged, ComposeService, DeployMember, FailedDeploy, NewSuccessor, Role,
+    Acknowledged, ComposeService, DeployMember, FailedDeploy, NewSuccessor, Role, replica_of,
 };
 use flotilla_model::{Placement, RequestId};
 
@@ -154,6 +154,13 @@ fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, Dep
         .undecided_with(service)
         .map(|(placement, member)| (Placement::clone(placement), member.clone()))
         .collect()
+}
+
+/// Gives a successor the replica's name back.
+fn end_trial_name(cluster: &Cluster, placement: &mut Placement, member: &DeployMember) {
+    if member.is_successor() && replica_of(&placement.name) == Some(&member.replica) {
+        rename(cluster, placement, member.replica.clone());
+    }
 }
 
 /// Reserves another name, unless a user has taken it. Reconciliation renames the container on its engine.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_model::deploy::{ComposeService, DeployMember, FailedDeploy, Role, failed_name};
 use flotilla_model::{ContainerId, Placement};
 
-use super::{rename, store, undecided};
+use super::{end_trial_name, rename, store, undecided};
 use crate::{Change, Cluster};
 
 /// The number of failed deploys that the state remembers.
@@ -14,8 +14,9 @@ const MAX_FAILURES: usize = 64;
 
 /// Makes the successors ordinary containers, and retires the others.
 pub(super) fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMember)>) {
-    for (placement, member) in members {
+    for (mut placement, member) in members {
         if member.is_successor() {
+            end_trial_name(cluster, &mut placement, &member);
             cluster.put(Placement {
                 deploy: None,
                 ..placement

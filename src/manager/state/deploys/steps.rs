@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_model::deploy::{Acknowledged, ComposeService, DeployMember, Role, predecessor_name};
+use flotilla_model::deploy::{
+    Acknowledged, ComposeService, DeployMember, Role, predecessor_name, trial_name,
+};
 use flotilla_model::{Placement, RequestId};
 use serde::{Deserialize, Serialize};
 
 use super::outcome::{complete, redirects, restore_dependents, roll_back};
-use super::{rename, store, undecided};
+use super::{end_trial_name, rename, store, undecided};
 use crate::{Change, Cluster, Refusal, placements};
 
 /// A step of the deploy in which a placement takes part.
@@ -31,6 +33,8 @@ pub enum DeployStep {
     Extend,
     /// The predecessor has to stop now, because a container that conflicts with it is to start.
     Yield,
+    /// The successor gives up the replica's name until it gets clients, because its engine would resolve that name to it.
+    Withhold,
     /// A client has listed the project.
     Notice,
     /// A container that the client has created before the deploy began becomes a successor.
@@ -79,6 +83,7 @@ impl DeployStep {
         matches!(
             self,
             Self::Yield
+                | Self::Withhold
                 | Self::Notice
                 | Self::Add { .. }
                 | Self::Spare { .. }
@@ -132,6 +137,11 @@ pub(crate) fn step(
             member.stops_late = false;
             store(cluster, placement, member);
         }
+        (DeployStep::Withhold, Role::Successor { .. }) => {
+            let name = trial_name(&member.replica, request);
+            rename(cluster, &mut placement, name);
+            store(cluster, placement, member);
+        }
         (DeployStep::Notice, _) => {
             for (placement, mut member) in undecided(cluster, &member.service) {
                 member.is_listed = true;
@@ -150,8 +160,9 @@ pub(crate) fn step(
             if successors != successors_in(&members) {
                 return Err(stale);
             }
-            for (placement, mut member) in members {
+            for (mut placement, mut member) in members {
                 member.is_switched = true;
+                end_trial_name(cluster, &mut placement, &member);
                 store(cluster, placement, member);
             }
         }

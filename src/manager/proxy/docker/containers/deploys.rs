@@ -76,6 +76,14 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     {
         let startable = deploys.until_startable(&container);
         startable.await.map_err(from_manager)?;
+        if placement
+            .deploy
+            .as_ref()
+            .is_some_and(|it| it.is_successor())
+        {
+            // It may have given up its name.
+            exchange.route.name = container.id.to_string();
+        }
     }
     match (exchange.route.operation, placement.deploy.as_deref()) {
         (Operation::ContainerStart, Some(member)) if member.is_successor() => {
