@@ -140,7 +140,7 @@ pub(super) fn rollout_line(view: &View<'_>, name: &str) -> Option<Cell> {
         .histories_named(name)
         .find_map(|(_, history)| history.outcomes.last()?.1.as_ref())?;
     Some(Cell::text(format!(
-        "Last deploy or rollback with Flotilla: {}",
+        "Last deploy or rollback: {}",
         failure.lines().next()?
     )))
 }

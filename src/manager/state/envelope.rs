@@ -147,7 +147,14 @@ impl Command {
             && step.is_for_projects()
         {
             PROJECT_DEPLOYS
-        } else if matches!(self, Self::SetComposeAddress { .. }) {
+        } else if matches!(
+            self,
+            Self::SetComposeAddress { .. }
+                | Self::StepRollout {
+                    step: crate::projects::RolloutStep::Complete,
+                    ..
+                }
+        ) {
             PROJECT_DEPLOYS
         } else if matches!(self, Self::StepRecovery { .. }) {
             PAUSED_SERVICES

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::revision::ProjectKey;
 use crate::{ContainerId, RequestId, TeamName};
 
 /// How long after a rollback an engine may still carry out a stop to which it did not respond.
@@ -22,6 +23,24 @@ pub struct ComposeService {
 }
 
 impl ComposeService {
+    /// Returns a service without a name, which stands for its project.
+    pub fn any_of(project: &ProjectKey) -> Self {
+        Self {
+            project: project.name.clone(),
+            name: String::new(),
+            team: project.team.clone(),
+        }
+    }
+
+    /// Returns its project.
+    pub fn project_key(&self) -> ProjectKey {
+        ProjectKey {
+            name: self.project.clone(),
+            is_stack: false,
+            team: self.team.clone(),
+        }
+    }
+
     /// Returns true if both services are in one project.
     pub fn is_beside(&self, other: &Self) -> bool {
         (&self.project, &self.team) == (&other.project, &other.team)
@@ -51,12 +70,6 @@ pub struct DeployMember {
     /// True once the service's clients have switched to its successors. The deploy can still fail.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_switched: bool,
-    /// True if the project was listed after the container had joined. Compose creates and removes nothing after such a list.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_listed: bool,
-    /// The services that have left the deploy with their new version, because they have their own data.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub kept: Vec<String>,
     /// The containers of other services that Compose has stopped for this deploy. A rollback starts them again.
     pub stopped_dependents: Vec<RequestId>,
     /// The stop timeout that the client has requested, in seconds.
@@ -165,8 +178,6 @@ impl DeployMember {
             has_own_data: false,
             is_surplus: false,
             is_switched: false,
-            is_listed: false,
-            kept: Vec::new(),
             stopped_dependents: Vec::new(),
             stop_seconds: None,
             unanswered_stops: 0,

@@ -17,4 +17,6 @@ pub enum Key {
     Request(RequestId),
     /// A service with its tasks.
     Service(ServiceId),
+    /// The rollout of a project or stack.
+    Rollout(RequestId),
 }

@@ -29,7 +29,7 @@ pub struct ProjectHistory {
     pub outcomes: Vec<(RequestId, Option<String>)>,
     /// The rollback of a Compose project that has failed since the latest revision. It may have restored some services.
     pub failed_rollback: Option<FailedRollback>,
-    /// When the last rollout of a stack ended, if it was a deploy that has failed.
+    /// When the last rollout ended, if it was a deploy that has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_deploy: Option<Timestamp>,
 }

@@ -8,11 +8,12 @@ use flotilla_model::deploy::ComposeService;
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Caller, Placement, RequestId};
 use flotilla_planner::deploys::{
-    membership, must_stop_for, observed, outcome, requests, service_of,
+    membership, must_stop_for, observed, own_data, requests, service_of,
 };
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
+use flotilla_state::projects::RolloutStep;
 use flotilla_state::{Command, DeployStep};
 
 use super::{Deploys, Project};
@@ -67,17 +68,14 @@ impl Deploys {
         let noticed = async {
             loop {
                 let cluster = self.core.cluster();
-                let growing = cluster.deploys_in(project).find(|(placement, member)| {
-                    let mut all = cluster.undecided_with(&member.service);
-                    caller.sees(placement.team.as_ref())
-                        && member.is_undecided()
-                        && !member.is_listed
-                        && cluster.deploys_whole_projects()
-                        && !all.any(|(other, part)| part.awaits_swap(&other.name))
-                });
-                if let Some((placement, _)) = growing {
-                    let step = self.step_unless_ended(placement.request, DeployStep::Notice);
-                    if let Err(error) = step.await {
+                let growing = requests::completed_by_list(&cluster, caller, project);
+                if let Some((project, rollout)) = growing {
+                    let command = Command::StepRollout {
+                        project: project.clone(),
+                        id: rollout.id,
+                        step: RolloutStep::Complete,
+                    };
+                    if let Err(error) = self.core.commit(command).await {
                         return self.core.log_failure::<()>(Err(error));
                     }
                 }
@@ -149,10 +147,10 @@ impl Deploys {
         Ok(Some(mark))
     }
 
-    /// Waits until no service with its own data is about to leave a deploy, so that a failure cannot undo it.
+    /// Waits until no service with its own data is about to be kept, so that a failure cannot undo it.
     pub async fn until_kept(&self, service: &ComposeService) {
         let _ = self
-            .wait(LIST_TIMEOUT, |view| !outcome::is_keeping(view, service))
+            .wait(LIST_TIMEOUT, |view| !own_data::is_keeping(view, service))
             .await;
     }
 

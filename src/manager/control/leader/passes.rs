@@ -24,6 +24,8 @@ pub(crate) enum Pass {
     Reachability(NodeId),
     /// Reads the create spec of a container from its engine.
     SpecRefresh(RequestId),
+    /// Acts on the verdict of a rollout.
+    Conclusion(RequestId),
 }
 
 impl Pass {
@@ -32,6 +34,7 @@ impl Pass {
             Self::Evacuation(node) | Self::Reachability(node) => Key::Node(node),
             Self::Placement(service) => Key::Service(service),
             Self::SpecRefresh(request) => Key::Request(request),
+            Self::Conclusion(rollout) => Key::Rollout(rollout),
         }
     }
 
@@ -41,6 +44,7 @@ impl Pass {
             Self::Placement(service) => tracing::info_span!(parent: None, "place", %service),
             Self::Reachability(node) => tracing::info_span!(parent: None, "reach", %node),
             Self::SpecRefresh(_) => tracing::info_span!(parent: None, "create spec"),
+            Self::Conclusion(_) => tracing::info_span!(parent: None, "rollout"),
         }
     }
 }

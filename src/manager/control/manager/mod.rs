@@ -170,7 +170,7 @@ impl Manager {
             () = background.repeat(RemovedNodes(&self.nodes)) => {}
             () = Arc::clone(&self.files).maintain() => {}
             () = self.protector.maintain(term) => {}
-            () = self.projects.maintain(term) => {}
+            () = self.projects.maintain() => {}
             () = background.repeat(Holders::new(&self.volumes)) => {}
         }
     }

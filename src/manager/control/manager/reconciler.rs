@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use flotilla_model::inventory::{Classification, Container};
 use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
-use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_of};
+use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, rollouts_of, services_of};
 use flotilla_planner::view::{TaskObservation, View, services};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
@@ -85,6 +85,7 @@ impl Manager {
                 .note_changes(&seen, &now, &observed);
             seen = now;
             term.reconciler.queue.add(services_of(&seen, &observed));
+            term.reconciler.queue.add(rollouts_of(&seen, &observed));
             term.reconciler.queue.add(observed);
             let due = term.reconciler.queue.take(clock::instant());
             self.reconcile_keys(&term, due.keys).await;
@@ -176,7 +177,11 @@ impl Manager {
                     .into_iter()
                     .for_each(|id| term.networks.switches.add(id));
             }
-            Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
+            Key::ContainersOf(_)
+            | Key::Container(_)
+            | Key::Request(_)
+            | Key::Service(_)
+            | Key::Rollout(_) => {}
         }
         let mut jobs = 0;
         for pass in 0..MAX_PASSES {
@@ -212,6 +217,7 @@ impl Manager {
                     Action::PlaceTasks(service, tasks) => {
                         self.services.place_tasks(term, service, tasks)
                     }
+                    Action::Conclude(rollout) => self.projects.spawn_conclusion(term, rollout),
                     Action::Requeue(pause) => {
                         term.reconciler.queue.add_at(key, clock::deadline(pause))
                     }

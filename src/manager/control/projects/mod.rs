@@ -5,8 +5,10 @@
 //! | `recording` | adds revisions |
 //! | `retention` | removes the revisions and logs that have expired |
 //! | `requests` | plans and begins rollouts |
-//! | `rollouts` | ends those of stacks, and runs pre-deploy commands |
+//! | `rollouts` | ends them |
+//! | `pre_deploy` | runs pre-deploy commands |
 
+mod pre_deploy;
 mod recording;
 mod requests;
 mod retention;
@@ -21,7 +23,6 @@ use flotilla_runtime::KeyedLock;
 use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
 
-use crate::leader::term::Term;
 use crate::{Autoscaler, Containers, Core, History, Services};
 
 pub use requests::StackRequest;
@@ -60,16 +61,13 @@ impl Projects {
     }
 
     /// Does the leader's background work. Never returns.
-    pub(crate) fn maintain<'a>(&'a self, term: &'a Term) -> BoxFuture<'a, ()> {
+    pub(crate) fn maintain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let background = &self.core.background;
             join3(
                 background.repeat(recording::Recording::new(self)),
                 background.repeat(retention::Expiry::new(&self.core)),
-                background.repeat(rollouts::Rollouts {
-                    projects: self,
-                    term,
-                }),
+                background.repeat(pre_deploy::PreDeploys(self)),
             )
             .await;
         })

@@ -1,81 +1,40 @@
-//! Commits the outcomes of rollouts, and the steps of pre-deploy commands. [`flotilla_planner::rollouts`] decides them.
+//! Commits the outcomes of rollouts. [`flotilla_planner::rollouts`] decides them.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use api_compat::swarm::pre_deploy::job_spec;
 use flotilla_model::revision::{Author, ProjectKey};
-use flotilla_model::{RequestId, Service, ServiceId};
-use flotilla_planner::rollouts::pre_deploy::{self, Next};
+use flotilla_model::{RequestId, ServiceId};
 use flotilla_planner::rollouts::progress::{self, Verdict};
 use flotilla_planner::rollouts::{RolloutFailure, images};
 use flotilla_runtime::clock;
-use flotilla_state::projects::{PreDeployStep, Rollout, RolloutStep};
-use flotilla_state::{Cluster, Command};
+use flotilla_state::Command;
+use flotilla_state::projects::{Rollout, RolloutStep};
 
 use super::Projects;
 use crate::Error;
-use crate::background::Periodic;
 use crate::engine_calls::with_output;
+use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The background task that follows the rollouts of stacks and the pre-deploy commands.
-pub(super) struct Rollouts<'a> {
-    pub(super) projects: &'a Projects,
-    pub(super) term: &'a Term,
-}
-
-impl Periodic for Rollouts<'_> {
-    const NAME: &'static str = "rollouts";
-    type Error = Error;
-
-    fn pause(&self) -> Duration {
-        PROGRESS_INTERVAL
-    }
-
-    async fn until_due(&mut self) {
-        let has_work = |cluster: &Cluster| {
-            cluster.rollouts().next().is_some()
-                || cluster
-                    .pre_deploys()
-                    .any(|(_, command)| command.failure.is_none())
-        };
-        self.projects.core.until_state(has_work).await;
-        tokio::time::sleep(self.pause()).await;
-    }
-
-    async fn run(&mut self) -> Result<(), Error> {
-        let projects = self.projects;
-        let core = &self.projects.core;
-        let cluster = core.cluster();
-        let mut outcome = Ok(());
-        for (service, command) in cluster.pre_deploys() {
-            if let Some(next) =
-                core.view_of(&cluster, |view| pre_deploy::decide(view, *service, command))
-            {
-                outcome = projects
-                    .step_pre_deploy(&cluster, *service, next)
-                    .await
-                    .and(outcome);
-            }
-        }
-        for (stack, rollout) in cluster.rollouts().filter(|(project, _)| project.is_stack) {
-            let term_age = clock::instant() - self.term.began;
-            if let Some(verdict) =
-                core.view_of(&cluster, |view| progress::decide(view, rollout, term_age))
-            {
-                outcome = projects
-                    .conclude(stack, rollout, verdict)
-                    .await
-                    .and(outcome);
-            }
-        }
-        outcome.inspect_err(|error| tracing::warn!(%error, "failed to commit a step of a rollout"))
-    }
-}
-
 impl Projects {
+    /// Acts on the verdict of a rollout in the background, since that may need a container's log.
+    pub(crate) fn spawn_conclusion(self: &Arc<Self>, term: &Arc<Term>, id: RequestId) {
+        let projects = Arc::clone(self);
+        let term_age = clock::instant() - term.began;
+        term.spawn_pass(Pass::Conclusion(id), async move {
+            let core = &projects.core;
+            let cluster = core.cluster();
+            let (project, rollout) = cluster.rollout_with(id)?;
+            let verdict = core.view_of(&cluster, |view| {
+                progress::decide(view, project, rollout, term_age)
+            })?;
+            if let Err(error) = Box::pin(projects.conclude(project, rollout, verdict)).await {
+                tracing::warn!(%error, "failed to commit a step of a rollout");
+            }
+            None
+        });
+    }
+
     /// Ends a rollout, and records the revision that it has led to.
     pub async fn finish(
         &self,
@@ -83,15 +42,13 @@ impl Projects {
         rollout: &Rollout,
         failure: Option<String>,
     ) -> Result<(), Error> {
-        let restored = rollout.restores.filter(|_| failure.is_none());
-        self.mark(
-            project,
-            Author {
-                identity: rollout.caller.identity.clone(),
-                restored,
-            },
-            None,
-        );
+        let author = Author {
+            identity: rollout.caller.identity.clone(),
+            restored: rollout.restores.filter(|_| failure.is_none()),
+        };
+        if !author.identity.is_empty() {
+            self.mark(project, author, None);
+        }
         self.step(project, rollout, RolloutStep::Finish(failure))
             .await?;
         self.record(project).await.map(drop)
@@ -177,60 +134,6 @@ impl Projects {
                 project: project.clone(),
                 id: rollout.id,
                 step,
-            })
-            .await
-            .map(drop)
-    }
-
-    async fn step_pre_deploy(
-        &self,
-        cluster: &Cluster,
-        service: ServiceId,
-        next: Next,
-    ) -> Result<(), Error> {
-        let (run, failure) = match (next, cluster.service(service)) {
-            (Next::Finish(run, Some(failure)), _) => (run, Some(self.explain(failure).await)),
-            (Next::Finish(run, None), _) | (Next::Start(run), None) => (run, None),
-            (Next::Start(run), Some(owner)) => match self.start_job(cluster, owner, run).await {
-                Err(error @ (Error::Refused(_) | Error::Rejected(_) | Error::Conflict(_))) => (
-                    run,
-                    Some(format!(
-                        "the pre-deploy command of {} cannot run: {error}",
-                        owner.name
-                    )),
-                ),
-                outcome => return outcome,
-            },
-        };
-        self.core
-            .commit(Command::StepPreDeploy {
-                service,
-                run,
-                step: PreDeployStep::Finish { failure },
-            })
-            .await
-            .map(drop)
-    }
-
-    async fn start_job(&self, cluster: &Cluster, owner: &Service, run: u64) -> Result<(), Error> {
-        let name = pre_deploy::job_name(&owner.name, owner.id);
-        let spec = job_spec(&owner.spec.text, &name).map_err(Error::Rejected)?;
-        let request = RequestId::from_bytes(clock::random_bytes());
-        let auth = self.services.registry_auth(owner);
-        // The service need not be in a stack. Only the team matters for a new service.
-        let scope = ProjectKey {
-            name: owner.name.clone(),
-            is_stack: true,
-            team: owner.team.clone(),
-        };
-        let job = self.with_planner(&scope, |planner| {
-            planner.new_service(cluster, request, &spec, auth.as_deref())
-        })?;
-        self.core
-            .commit(Command::StepPreDeploy {
-                service: owner.id,
-                run,
-                step: PreDeployStep::Start(Box::new(job)),
             })
             .await
             .map(drop)

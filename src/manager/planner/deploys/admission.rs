@@ -1,7 +1,6 @@
 //! Decides whether a new container joins a deploy, and places it beside its predecessor if that is possible.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use api_compat::containers::compose;
 use api_compat::containers::create::Create;
@@ -70,9 +69,7 @@ impl Update {
             name: name.to_owned(),
             team: team.cloned(),
         };
-        // A container that uses another one's namespaces or volumes could not start again after that one has been replaced.
-        let applies = order != Order::StopFirst
-            || (wanted.needs.is_empty() && is_deployed_whole(view, &service));
+        let applies = order != Order::StopFirst || is_deployed_whole(view, &service);
         Ok(applies.then(|| Self {
             service,
             order,
@@ -326,18 +323,6 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
         || running
             .iter()
             .any(|other| replaced.container == Some(other.id));
-    // The containers that use its namespaces or volumes take no part, and would be left with those of a failed one.
-    let is_used = |other: &Arc<Container>| {
-        let mut needs = other.details.iter().flat_map(|details| &details.needs);
-        needs.any(|it| {
-            *it == replaced.name || replaced.container.is_some_and(|id| id.to_string() == *it)
-        })
-    };
-    if input.update?.order == Order::StopFirst
-        && project_containers(view, service).iter().any(is_used)
-    {
-        return None;
-    }
     let is_needed = is_underway || is_replaced_running || !running.is_empty();
     if !is_needed || holds_port || replaced.team != service.team || replaced.belongs_to_task() {
         return None;

@@ -15,7 +15,7 @@ use crate::view::View;
 
 /// The interval at which a container is reconciled during a deploy, because it depends on other containers and on the time.
 const REQUEUE_DELAY: Duration = Duration::from_millis(250);
-/// The same for a container that only waits for the outcome. It has to stand for the deploy if another one leaves.
+/// The same for a container that only waits for the outcome.
 const IDLE_REQUEUE_DELAY: Duration = Duration::from_secs(2);
 
 /// What a deploy does with one container.
@@ -41,7 +41,11 @@ pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec
             .cluster
             .placement(request)
             .filter(|found| found.container.is_none()),
-        Key::Node(_) | Key::ContainersOf(_) | Key::Network(_) | Key::Service(_) => None,
+        Key::Node(_)
+        | Key::ContainersOf(_)
+        | Key::Network(_)
+        | Key::Service(_)
+        | Key::Rollout(_) => None,
     };
     let Some((placement, member)) =
         placement.and_then(|found| view.cluster.in_deploy(found.request))
@@ -58,9 +62,10 @@ pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec
             None => Vec::new(),
         };
     }
-    // One container stands for the whole deploy.
+    // A deploy that has begun beside a manager of 0.4.0 has no rollout, so one container stands for it.
     let first = view.cluster.undecided_with(&member.service).next();
-    let is_first = first.is_some_and(|(first, _)| first.request == placement.request);
+    let is_first = first.is_some_and(|(first, _)| first.request == placement.request)
+        && view.cluster.rollout_around(&member.service).is_none();
     let is_idle = member.is_undecided() && !member.must_stop() && !is_first;
     if is_first {
         actions.extend(outcome::decide(view, progress, &member.service));

@@ -7,7 +7,8 @@
 //! | `overlap` | whether it can run beside its predecessor, and when that stops otherwise |
 //! | [`membership`] | which other containers join or leave |
 //! | [`requests`] | what a client's request means during a deploy |
-//! | [`outcome`] | whether a deploy has succeeded or failed |
+//! | `outcome` | whether a deploy has succeeded or failed |
+//! | [`own_data`] | which services stay new even then |
 //! | `abandonment` | whether its client has gone |
 //! | `jobs` | what the engines have to do for each role |
 
@@ -16,8 +17,9 @@ mod admission;
 mod jobs;
 pub mod keys;
 pub mod membership;
-pub mod outcome;
+pub(crate) mod outcome;
 mod overlap;
+pub mod own_data;
 pub mod requests;
 
 use std::collections::BTreeSet;
@@ -90,9 +92,9 @@ pub fn service_of(view: &View<'_>, container: &Container) -> Option<ComposeServi
 /// Returns true if a service's project changes as a whole, because one of its running services starts first.
 pub fn is_deployed_whole(view: &View<'_>, service: &ComposeService) -> bool {
     let is_reason = |it: &Arc<Container>| it.state.is_up() && starts_first(view, it);
-    view.cluster.deploys_whole_projects()
-        && (view.cluster.undecided_with(service).next().is_some()
-            || project_containers(view, service).iter().any(is_reason))
+    view.cluster.rollout_around(service).is_some()
+        || (view.cluster.deploys_whole_projects()
+            && project_containers(view, service).iter().any(is_reason))
 }
 
 /// Returns true for a replica that is to serve until its successor is ready.
@@ -162,7 +164,7 @@ pub(crate) fn services_and_jobs(
     view: &View<'_>,
     project: &ProjectKey,
 ) -> (Vec<Arc<Container>>, BTreeSet<String>) {
-    let mut all = project_containers(view, &any_service(project));
+    let mut all = project_containers(view, &ComposeService::any_of(project));
     all.retain(|container| container.superseded.is_none() && is_replica(container));
     let jobs = awaited(&all, COMPLETED);
     all.retain(|container| {
@@ -171,15 +173,6 @@ pub(crate) fn services_and_jobs(
             .is_some_and(|service| !jobs.contains(&service))
     });
     (all, jobs)
-}
-
-/// Returns a service without a name, which stands for its project.
-pub(crate) fn any_service(project: &ProjectKey) -> ComposeService {
-    ComposeService {
-        project: project.name.clone(),
-        name: String::new(),
-        team: project.team.clone(),
-    }
 }
 
 /// Returns the services for which some of these containers wait with this condition.
@@ -208,6 +201,15 @@ fn is_among(container: &Container, services: &BTreeSet<String>) -> bool {
 /// Returns false for a container of `docker compose run` or of a hook.
 pub(crate) fn is_replica(container: &Container) -> bool {
     !is_hook(container) && !compose::is_one_off(|name| container.label(name))
+}
+
+/// Returns true if a container uses the namespaces or volumes of another. Compose names that one by its ID.
+fn uses(container: &Container, other: &Placement) -> bool {
+    let mut needs = container.details.iter().flat_map(|details| &details.needs);
+    needs.any(|it| {
+        it.parse()
+            .is_ok_and(|id| other.container == Some(id) || other.past.contains(&id))
+    })
 }
 
 /// Returns true if Compose stops a container when it replaces one of its dependencies.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use api_compat::extensions::labels;
 use api_compat::extensions::update_order::Order;
 use flotilla_model::deploy::{ComposeService, DeployMember, Role};
-use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::inventory::Container;
 use flotilla_model::{Placement, RequestId};
 use flotilla_state::{Command, DeployStep, Participant};
 
 use super::{
     DeployJob, HEALTHY, Version, abandonment, awaited, is_replica, membership, observed, order_of,
-    overlap, project_containers, version,
+    own_data, project_containers, version,
 };
 use crate::reconcile::{Action, Job, Progress};
 use crate::routing::conflicts;
@@ -22,7 +22,7 @@ use crate::trial::{self, Trial};
 use crate::view::View;
 
 /// Returns the next action for the deploy that a service is in, while its outcome is open.
-pub(super) fn decide(
+pub(crate) fn decide(
     view: &View<'_>,
     progress: &Progress<'_>,
     service: &ComposeService,
@@ -59,17 +59,11 @@ pub(super) fn decide(
 
     let services = by_service(&members);
     let (ready, waiting): (Vec<_>, Vec<_>) = services.values().partition(|it| is_ready(view, it));
-    if let Some(action) = ready.iter().find_map(|own| {
-        let step = keep(view, &project, own, &members)?;
-        Some(commit(own[0].0.request, step))
-    }) {
-        return Some(action);
+    if let Some((request, step)) = own_data::keep(view, &project, &members) {
+        return Some(commit(request, step));
     }
     // The old version of a service must not get the new one's data only because another service was quicker to fail.
-    if waiting
-        .iter()
-        .any(|own| is_about_to_be_kept(view, own, &members))
-    {
+    if own_data::is_about_to_be_kept(view, &members) {
         return None;
     }
     let broken = members
@@ -96,17 +90,6 @@ pub(super) fn decide(
     Some(commit(first, step))
 }
 
-/// Returns true while a service with its own data is about to leave a deploy, which must not fail before that.
-pub fn is_keeping(view: &View<'_>, service: &ComposeService) -> bool {
-    let members = Vec::from_iter(view.cluster.undecided_with(service));
-    by_service(&members)
-        .values()
-        .any(|own| match is_ready(view, own) {
-            true => keep(view, &project_containers(view, service), own, &members).is_some(),
-            false => is_about_to_be_kept(view, own, &members),
-        })
-}
-
 /// Returns true if a service has passed, and its clients switch only with those of the whole project.
 pub(super) fn is_ready_to_wait(view: &View<'_>, service: &ComposeService) -> bool {
     let members = view.cluster.undecided_with(service);
@@ -114,13 +97,13 @@ pub(super) fn is_ready_to_wait(view: &View<'_>, service: &ComposeService) -> boo
     changes_routes(&own) && is_ready(view, &own)
 }
 
-fn successors(members: &[Participant<'_>]) -> BTreeSet<RequestId> {
+pub(super) fn successors(members: &[Participant<'_>]) -> BTreeSet<RequestId> {
     let successors = members.iter().filter(|(_, member)| member.is_successor());
     successors.map(|(placement, _)| placement.request).collect()
 }
 
 /// Evaluates a member, if it is a successor.
-fn evaluate(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Trial> {
+pub(super) fn evaluate(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Trial> {
     let Role::Successor { running_since } = member.role else {
         return None;
     };
@@ -135,78 +118,22 @@ fn evaluate(view: &View<'_>, (placement, member): &Participant<'_>) -> Option<Tr
 }
 
 /// Returns true if the client has replaced the containers of a service, and all new ones are good.
-fn is_ready(view: &View<'_>, service: &[Participant<'_>]) -> bool {
+pub(super) fn is_ready(view: &View<'_>, service: &[Participant<'_>]) -> bool {
     service.iter().all(|participant @ (placement, member)| {
         !member.awaits_swap(&placement.name)
             && evaluate(view, participant).is_none_or(|trial| trial.has_passed(view.now))
     })
 }
 
-fn by_service<'a>(members: &[Participant<'a>]) -> BTreeMap<&'a str, Vec<Participant<'a>>> {
+pub(super) fn by_service<'a>(
+    members: &[Participant<'a>],
+) -> BTreeMap<&'a str, Vec<Participant<'a>>> {
     let mut services = BTreeMap::<_, Vec<_>>::new();
     for participant in members {
         let own = services.entry(&*participant.1.service.name).or_default();
         own.push(*participant);
     }
     services
-}
-
-/// Returns the step with which a service that is ready succeeds by itself, if it has its own data.
-fn keep(
-    view: &View<'_>,
-    project: &[Arc<Container>],
-    service: &[Participant<'_>],
-    members: &[Participant<'_>],
-) -> Option<DeployStep> {
-    let renamed = former_owners(view, service, members)?;
-    missed_replica(view, project, service)
-        .is_none()
-        .then(|| DeployStep::Keep {
-            successors: successors(service),
-            renamed,
-        })
-}
-
-/// Returns `None` unless a service has its own data, and can stay when all others return. Otherwise returns the surplus containers
-/// whose data it has taken, and which must therefore not return.
-fn former_owners(
-    view: &View<'_>,
-    service: &[Participant<'_>],
-    members: &[Participant<'_>],
-) -> Option<BTreeSet<RequestId>> {
-    let former = overlap::former_writers(view, service, members);
-    let mut successors = service.iter().filter(|(_, member)| member.is_successor());
-    let has_rival = |(placement, _): &Participant<'_>| {
-        let mut own = placement.ingress.iter();
-        own.any(|it| {
-            conflicts::rivals(view.cluster, placement.team.as_ref(), it)
-                .next()
-                .is_some()
-        })
-    };
-    let may_stay = (!former.is_empty() || successors.clone().any(|(_, it)| it.has_own_data))
-        && former.iter().all(|(_, member)| member.is_surplus)
-        && !successors.any(has_rival);
-    may_stay.then(|| former.iter().map(|(it, _)| it.request).collect())
-}
-
-/// Returns true for a service with its own data whose trial ends within seconds, because it has no health check.
-fn is_about_to_be_kept(
-    view: &View<'_>,
-    service: &[Participant<'_>],
-    members: &[Participant<'_>],
-) -> bool {
-    let successors = Vec::from_iter(service.iter().filter(|(_, member)| member.is_successor()));
-    let is_unchecked = |participant @ (placement, _): &&Participant<'_>| {
-        evaluate(view, participant) != Some(Trial::Failed)
-            && observed(view, placement)
-                .is_some_and(|it| it.health() == "none" && it.state == RunState::Running)
-    };
-    successors.iter().all(is_unchecked)
-        && successors
-            .iter()
-            .any(|it| evaluate(view, it).is_some_and(|it| !it.has_passed(view.now)))
-        && former_owners(view, service, members).is_some()
 }
 
 /// Returns true if a service has other routes or ports than before, or a new one has any.
@@ -281,7 +208,7 @@ fn lost_successor(view: &View<'_>, members: &[Participant<'_>]) -> Option<String
 
 /// Returns a replica that would keep the old version. That happens if a client continues after a rollback, or ends between two
 /// replicas.
-fn missed_replica(
+pub(super) fn missed_replica(
     view: &View<'_>,
     project: &[Arc<Container>],
     members: &[Participant<'_>],

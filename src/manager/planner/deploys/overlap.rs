@@ -16,7 +16,9 @@ use flotilla_state::Participant;
 use jiff::SignedDuration;
 
 use super::admission::{Update, is_stopped_for_dependency};
-use super::{COMPLETED, awaited, is_among, is_replica, project_containers, service_of};
+use super::{
+    COMPLETED, awaited, is_among, is_replica, observed, project_containers, service_of, uses,
+};
 use crate::scheduler::CreateInput;
 use crate::view::View;
 
@@ -27,7 +29,7 @@ const NEW_TIME: SignedDuration = SignedDuration::from_secs(10);
 type Data = (String, Option<NodeId>);
 
 /// Returns the predecessors that must not run when a container starts: those of its own service that cannot overlap,
-/// and those that write to its data or have one of its host ports.
+/// those that write to its data or have one of its host ports, and those that use the namespaces of any of these.
 pub fn must_stop_for<'a>(view: &View<'a>, container: &Container) -> Vec<Participant<'a>> {
     let Some(service) = service_of(view, container) else {
         return Vec::new();
@@ -45,12 +47,13 @@ pub fn must_stop_for<'a>(view: &View<'a>, container: &Container) -> Vec<Particip
                 || (placement.node == own.node && host_ports(placement).any(has_port)))
     };
     let members = view.cluster.undecided_with(&service);
-    let blockers = members.filter(|(placement, member)| {
-        member.is_predecessor()
-            && member.stops_first
-            && ((is_successor && member.service == service) || conflicts(placement))
+    let (blockers, others): (Vec<_>, Vec<_>) = members
+        .filter(|(_, member)| member.is_predecessor() && member.stops_first)
+        .partition(|(it, member)| (is_successor && member.service == service) || conflicts(it));
+    let users = others.iter().filter(|(placement, _)| {
+        observed(view, placement).is_some_and(|it| blockers.iter().any(|(used, _)| uses(it, used)))
     });
-    blockers
+    (blockers.iter().chain(users))
         .filter_map(|(it, _)| view.cluster.in_deploy(it.request))
         .collect()
 }
@@ -69,7 +72,7 @@ pub(super) fn former_writers<'a>(
         .iter()
         .filter(|(_, it)| it.is_predecessor() && it.stops_first);
     let mut stopping = Vec::from_iter(stopping.copied());
-    if stopping.is_empty() || !view.cluster.deploys_whole_projects() {
+    if stopping.is_empty() {
         return Vec::new();
     }
     let [new, old] = [DeployMember::is_successor, DeployMember::is_predecessor].map(|has_role| {

@@ -2,7 +2,9 @@
 
 use flotilla_model::deploy::{ComposeService, FailedDeploy};
 use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, ContainerId, Placement, RequestId, Resources};
+use flotilla_state::projects::Rollout;
 use flotilla_state::{Cause, Cluster, Participant};
 use jiff::{SignedDuration, Timestamp};
 
@@ -94,6 +96,22 @@ pub fn unseen_successor(view: &View<'_>, caller: &Caller, project: &str) -> Opti
     Some(placement.name.clone())
 }
 
+/// Returns the rollout that a client's list of a project completes.
+pub fn completed_by_list<'a>(
+    cluster: &'a Cluster,
+    caller: &Caller,
+    name: &str,
+) -> Option<(&'a ProjectKey, &'a Rollout)> {
+    cluster.rollouts().find(|(project, _)| {
+        let service = ComposeService::any_of(project);
+        !project.is_stack
+            && project.name == name
+            && caller.sees(project.team.as_ref())
+            && cluster.is_deploy_growing(&service)
+            && !(cluster.undecided_with(&service)).any(|(it, member)| member.awaits_swap(&it.name))
+    })
+}
+
 /// Returns true if all clients have switched, and the deploy only waits for more containers. A list of its project ends it.
 pub fn has_passed(cluster: &Cluster, service: &ComposeService) -> bool {
     let mut members = cluster.undecided_with(service).peekable();
@@ -129,7 +147,11 @@ pub fn is_unproven(cluster: &Cluster, container: &Container) -> bool {
         .request
         .filter(|_| cluster.has_deploys())
         .and_then(|request| cluster.in_deploy(request));
-    found.is_some_and(|(_, member)| member.is_successor() && container.state != RunState::Created)
+    found.is_some_and(|(_, member)| {
+        member.is_successor()
+            && container.state != RunState::Created
+            && !cluster.is_kept(&member.service)
+    })
 }
 
 /// Returns true if a successor has to give up its name before it starts. An engine resolves the names of its own containers, ready or

@@ -38,6 +38,7 @@ use flotilla_model::{
 use flotilla_state::{Cluster, Command, DeferredJob, MoveReason, changes};
 
 use crate::deploys::{self, DeployJob};
+use crate::rollouts;
 use crate::view::View;
 
 pub use container::{
@@ -73,6 +74,8 @@ pub enum Action {
     Evacuate(NodeId, MoveReason),
     /// Find nodes for tasks of a service.
     PlaceTasks(ServiceId, Vec<TaskId>),
+    /// Act on the verdict of a rollout.
+    Conclude(RequestId),
     /// Reconcile the object again after this delay.
     Requeue(Duration),
 }
@@ -204,6 +207,7 @@ pub fn reconcile_with(
         Key::Container(container) => container::container(view, progress, container),
         Key::Request(request) => container::request(view, progress, request),
         Key::Service(id) => service::service(view, progress, backlogs, id),
+        Key::Rollout(id) => rollouts::progress::actions(view, progress, id),
     };
     // After a commit, the object is reconciled again.
     if view.cluster.has_deploys()
@@ -240,6 +244,7 @@ pub fn all_keys(view: &View<'_>) -> BTreeSet<Key> {
         .chain(seen)
         .chain(overlays)
         .chain(services)
+        .chain(view.cluster.rollouts().map(|(_, it)| Key::Rollout(it.id)))
         .collect()
 }
 
@@ -258,10 +263,23 @@ pub fn services_of(cluster: &Cluster, keys: &BTreeSet<Key>) -> BTreeSet<Key> {
                 let placements = cluster.placements_on(node);
                 services.extend(placements.filter_map(|placement| service_of(placement)));
             }
-            Key::ContainersOf(_) | Key::Network(_) | Key::Service(_) => {}
+            Key::ContainersOf(_) | Key::Network(_) | Key::Service(_) | Key::Rollout(_) => {}
         }
     }
     services.into_iter().map(Key::Service).collect()
+}
+
+/// Returns the rollouts in which these containers take part.
+pub fn rollouts_of(cluster: &Cluster, keys: &BTreeSet<Key>) -> BTreeSet<Key> {
+    let of = |key: &Key| {
+        let Key::Container(id) = key else { return None };
+        let member = cluster.placement_of(*id)?.deploy.as_ref()?;
+        Some(Key::Rollout(cluster.rollout_around(&member.service)?.id))
+    };
+    keys.iter()
+        .filter(|_| cluster.has_deploys())
+        .filter_map(of)
+        .collect()
 }
 
 fn service_of(placement: &Placement) -> Option<ServiceId> {
@@ -295,5 +313,12 @@ pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
     keys.extend(overlays.into_iter().map(Key::Network));
     let services = changes::services(now, before);
     keys.extend(services.into_iter().map(Key::Service));
+    keys.extend(rollouts_of(now, &keys));
+    for (project, rollout) in now.rollouts() {
+        let was = before.rollout(project).map(|it| (it.id, it.is_complete));
+        if was != Some((rollout.id, rollout.is_complete)) {
+            keys.insert(Key::Rollout(rollout.id));
+        }
+    }
     keys
 }

@@ -236,6 +236,7 @@ impl World {
             | Action::Reclassify(_)
             | Action::FetchCreateSpec(_)
             | Action::Evacuate(..)
+            | Action::Conclude(_)
             | Action::PlaceTasks(..)
             | Action::Requeue(_) => format!("{action:?}"),
         });

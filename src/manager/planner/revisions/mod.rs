@@ -224,20 +224,8 @@ pub fn default_target(
 
 /// Returns true if a deploy was rolled back after the latest revision, which is therefore the release before the bad one.
 pub fn has_failed_deploy(cluster: &Cluster, project: &ProjectKey) -> bool {
-    let Some(latest) = cluster.revisions(project).last() else {
-        return false;
-    };
-    let own = cluster.failed_deploys().iter().filter(|it| {
-        !project.is_stack
-            && (&it.service.project, &it.service.team) == (&project.name, &project.team)
-    });
-    let last = own
-        .map(|it| it.at)
-        .chain(cluster.failed_stack_deploy(project))
-        .max();
-    // The rollback of a project is a deploy too.
-    let rollback = cluster.failed_rollback(project).map(|it| it.at);
-    last > Some(latest.at) && last > rollback
+    let latest = cluster.revisions(project).last();
+    latest.is_some_and(|latest| cluster.failed_deploy(project) > Some(latest.at))
 }
 
 /// Returns the revision before the last one that has changed more than numbers of replicas, or else the previous one.

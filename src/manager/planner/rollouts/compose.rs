@@ -202,7 +202,10 @@ pub fn data_pins(
 
 /// Returns true if the plans are carried out as one deploy.
 pub fn is_deployed_whole(view: &View<'_>, project: &ProjectKey) -> bool {
-    deploys::is_deployed_whole(view, &deploys::any_service(project))
+    deploys::is_deployed_whole(
+        view,
+        &flotilla_model::deploy::ComposeService::any_of(project),
+    )
 }
 
 /// Returns true once no deploy is changing the project's containers on a reachable node.

@@ -1,4 +1,4 @@
-//! Decides whether the rollout of a stack has succeeded or failed.
+//! Drives a rollout, and decides whether that of a stack has succeeded or failed.
 //!
 //! **Invariant**: it succeeds only if the tasks of all changed services are observed to run at the same time.
 
@@ -7,13 +7,20 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Service, ServiceId, Task};
+use flotilla_model::deploy::ComposeService;
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{RequestId, Service, ServiceId, Task};
 use flotilla_state::projects::{Awaited, Rollout};
 use jiff::Timestamp;
 
 use super::{RolloutFailure, pre_deploy};
+use crate::deploys;
+use crate::reconcile::{Action, Progress};
 use crate::trial::{self, PERIOD};
 use crate::view::{View, services};
+
+/// The interval at which a rollout is reconciled, because it depends on the time.
+pub const REQUEUE_DELAY: Duration = Duration::from_millis(250);
 
 /// The outcome of a rollout, or of its reversal.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,8 +43,34 @@ enum State {
     Failed(RolloutFailure),
 }
 
+/// Returns the next actions for a rollout.
+pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, id: RequestId) -> Vec<Action> {
+    let Some((project, rollout)) = view.cluster.rollout_with(id) else {
+        return Vec::new();
+    };
+    let mut actions = vec![Action::Requeue(REQUEUE_DELAY)];
+    if decide(view, project, rollout, (progress.term_age)()).is_some() {
+        actions.push(Action::Conclude(id));
+    } else if !project.is_stack && view.cluster.deploys_whole_projects() {
+        let service = ComposeService::any_of(project);
+        actions.extend(deploys::outcome::decide(view, progress, &service));
+    }
+    actions
+}
+
 /// Returns the outcome, once there is one. `term_age` is how long this manager has been the leader.
-pub fn decide(view: &View<'_>, rollout: &Rollout, term_age: Duration) -> Option<Verdict> {
+pub fn decide(
+    view: &View<'_>,
+    project: &ProjectKey,
+    rollout: &Rollout,
+    term_age: Duration,
+) -> Option<Verdict> {
+    if !project.is_stack {
+        let service = ComposeService::any_of(project);
+        let has_ended = view.cluster.undecided_with(&service).next().is_none()
+            && (rollout.is_complete || rollout.restores.is_none());
+        return has_ended.then_some(Verdict::Succeeded);
+    }
     let mut working = Vec::new();
     let mut crashing = None;
     for (id, awaited) in &rollout.awaited {

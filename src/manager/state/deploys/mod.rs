@@ -1,4 +1,5 @@
-//! The containers in a deploy. A deploy has no record of its own: it consists of the placements that have a role in it.
+//! The roles of containers in the [rollout](crate::projects::Rollout) of a Compose project. A deploy that has begun beside a manager of
+//! 0.4.0 has roles, but no rollout.
 //!
 //! **Invariant**: one command decides the outcome for all containers of a project that are still in its deploy.
 
@@ -14,6 +15,7 @@ use flotilla_model::{Placement, RequestId};
 
 use crate::Cluster;
 use crate::envelope::PROJECT_DEPLOYS;
+use crate::projects::{Rollout, rollouts};
 
 pub use steps::DeployStep;
 
@@ -61,10 +63,22 @@ impl Cluster {
             .filter(|(_, member)| member.is_undecided())
     }
 
-    /// Returns true if the client of a deploy may still create and remove containers.
+    /// Returns the rollout of a service's project.
+    pub fn rollout_around(&self, service: &ComposeService) -> Option<&Rollout> {
+        self.rollout(&service.project_key())
+            .filter(|_| self.deploys_whole_projects())
+    }
+
+    /// Returns true if Compose may still create and remove containers in a deploy.
     pub fn is_deploy_growing(&self, service: &ComposeService) -> bool {
-        let mut members = self.undecided_with(service);
-        self.deploys_whole_projects() && members.any(|(_, member)| !member.is_listed)
+        self.rollout_around(service)
+            .is_some_and(|it| it.restores.is_none() && !it.is_complete)
+    }
+
+    /// Returns true if a service's new version stays whatever the outcome.
+    pub fn is_kept(&self, service: &ComposeService) -> bool {
+        self.rollout_around(service)
+            .is_some_and(|it| it.kept.contains(&service.name))
     }
 
     /// Returns a placement, if it takes part in a deploy.
@@ -81,6 +95,10 @@ impl Cluster {
 
 /// Gives their roles to a new placement and to the one that it replaces.
 pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor) {
+    if cluster.deploys_whole_projects() {
+        rollouts::grow(cluster, &new.service.project_key(), request);
+        outcome::settle_kept(cluster, new);
+    }
     let now = cluster.now;
     let member = |role| {
         Box::new(DeployMember {

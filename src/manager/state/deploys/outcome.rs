@@ -3,17 +3,94 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flotilla_model::deploy::{ComposeService, DeployMember, FailedDeploy, Role, failed_name};
+use flotilla_model::deploy::{
+    ComposeService, DeployMember, FailedDeploy, NewSuccessor, Role, failed_name, predecessor_name,
+};
 use flotilla_model::{ContainerId, Placement};
 
 use super::{end_trial_name, rename, store, undecided};
+use crate::projects::rollouts;
 use crate::{Change, Cluster};
 
 /// The number of failed deploys that the state remembers.
 const MAX_FAILURES: usize = 64;
 
+/// Lets the successors take over.
+pub(super) fn succeed(cluster: &mut Cluster, service: &ComposeService) {
+    let members = undecided(cluster, service);
+    complete(cluster, members);
+    end(cluster, service, None);
+}
+
+/// Restores the predecessors, except those of the services that are kept.
+pub(super) fn fail(cluster: &mut Cluster, service: &ComposeService, reason: String) {
+    restore_dependents(cluster, service);
+    let reason = reason + &complete_kept(cluster, service, true);
+    roll_back(cluster, service.clone(), reason.clone(), BTreeMap::new());
+    end(cluster, service, Some(reason));
+}
+
+/// Like [`fail`], because a client has asked to stop this successor.
+pub(super) fn interrupt(cluster: &mut Cluster, stopped: &DeployMember) {
+    let service = &stopped.service;
+    let kept = complete_kept(cluster, service, false);
+    let reason = format!("the new {} was stopped{kept}", stopped.replica);
+    let redirects = redirects(cluster, service);
+    // The client that stops the project does not see them.
+    let mut surplus = undecided(cluster, service);
+    surplus.retain(|(_, it)| it.is_surplus && it.is_hidden());
+    complete(cluster, surplus);
+    roll_back(cluster, service.clone(), reason.clone(), redirects);
+    end(cluster, service, Some(reason));
+}
+
+/// Completes a service that is kept when a later `up` replaces its new version. A failure then returns to that one.
+pub(super) fn settle_kept(cluster: &mut Cluster, new: &NewSuccessor) {
+    let replaced = new.replaces.and_then(|request| cluster.in_deploy(request));
+    if cluster.is_kept(&new.service) && replaced.is_some_and(|(_, it)| it.is_on_trial()) {
+        let mut own = undecided(cluster, &new.service);
+        own.retain(|(_, member)| member.service == new.service);
+        complete(cluster, own);
+        let project = new.service.project_key();
+        rollouts::edit(cluster, &project, |it| it.kept.remove(&new.service.name));
+    }
+}
+
+/// Ends the rollout in the same command, because the next `up` may follow at once.
+fn end(cluster: &mut Cluster, service: &ComposeService, failure: Option<String>) {
+    if let Some(rollout) = cluster.rollout_around(service).cloned() {
+        rollouts::finish(cluster, &service.project_key(), &rollout, failure);
+    }
+}
+
+/// Completes the services that are kept, and returns a line about each. Their unstarted containers are started if `starts` is true.
+fn complete_kept(cluster: &mut Cluster, service: &ComposeService, starts: bool) -> String {
+    let mut kept = undecided(cluster, service);
+    kept.retain(|(_, member)| cluster.is_kept(&member.service));
+    let (new, old): (Vec<_>, Vec<_>) = kept.into_iter().partition(|(_, it)| it.is_successor());
+    let lines = BTreeSet::from_iter(new.iter().map(|(_, member)| {
+        let name = &member.service.name;
+        format!("\nThe new version of {name} stays, because it may have changed its data")
+    }));
+    for (mut placement, member) in old {
+        let name = predecessor_name(&member.replica, placement.request);
+        rename(cluster, &mut placement, name);
+        complete(cluster, vec![(placement, member)]);
+    }
+    for (mut placement, member) in new {
+        rename(cluster, &mut placement, member.replica.clone());
+        if starts && !member.is_on_trial() && placement.container.is_some() {
+            let role = Role::Restored { must_start: true };
+            store(cluster, placement, DeployMember { role, ..member });
+        } else {
+            complete(cluster, vec![(placement, member)]);
+        }
+    }
+    lines.into_iter().collect()
+}
+
 /// Makes the successors ordinary containers, and retires the others.
-pub(super) fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMember)>) {
+fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMember)>) {
     for (mut placement, member) in members {
         if member.is_successor() {
             end_trial_name(cluster, &mut placement, &member);
@@ -29,10 +106,7 @@ pub(super) fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMem
 }
 
 /// Returns the predecessor of each successor.
-pub(super) fn redirects(
-    cluster: &Cluster,
-    service: &ComposeService,
-) -> BTreeMap<ContainerId, ContainerId> {
+fn redirects(cluster: &Cluster, service: &ComposeService) -> BTreeMap<ContainerId, ContainerId> {
     let successors = cluster
         .deploy_of(service)
         .filter(|(_, member)| member.is_successor());
@@ -45,7 +119,7 @@ pub(super) fn redirects(
 }
 
 /// Has the stopped dependents started again, because Compose ends at the error. One with a role is left to its own deploy.
-pub(super) fn restore_dependents(cluster: &mut Cluster, service: &ComposeService) {
+fn restore_dependents(cluster: &mut Cluster, service: &ComposeService) {
     for (_, member) in undecided(cluster, service) {
         for request in &member.stopped_dependents {
             let Some(placement) = cluster
@@ -64,17 +138,13 @@ pub(super) fn restore_dependents(cluster: &mut Cluster, service: &ComposeService
     }
 }
 
-pub(super) fn roll_back(
+fn roll_back(
     cluster: &mut Cluster,
     service: ComposeService,
-    mut reason: String,
+    reason: String,
     redirects: BTreeMap<ContainerId, ContainerId>,
 ) {
     let members = undecided(cluster, &service);
-    for name in BTreeSet::from_iter(members.iter().flat_map(|(_, member)| &member.kept)) {
-        reason +=
-            &format!("\nThe new version of {name} stays, because it may have changed its data");
-    }
     let unswapped = members
         .iter()
         .filter(|(placement, member)| member.awaits_swap(&placement.name));

@@ -8,8 +8,8 @@ use flotilla_model::deploy::{
 use flotilla_model::{Placement, RequestId};
 use serde::{Deserialize, Serialize};
 
-use super::outcome::{complete, redirects, restore_dependents, roll_back};
-use super::{end_trial_name, rename, store, undecided};
+use super::{end_trial_name, outcome, rename, store, undecided};
+use crate::projects::rollouts;
 use crate::{Change, Cluster, Refusal, placements};
 
 /// A step of the deploy in which a placement takes part.
@@ -35,8 +35,6 @@ pub enum DeployStep {
     Yield,
     /// The successor gives up the replica's name until it gets clients, because its engine would resolve that name to it.
     Withhold,
-    /// A client has listed the project.
-    Notice,
     /// A container that the client has created before the deploy began becomes a successor.
     Add {
         /// Its service.
@@ -54,12 +52,12 @@ pub enum DeployStep {
         /// Those that are known to be healthy. The step is refused if their services have others.
         successors: BTreeSet<RequestId>,
     },
-    /// Like `Succeed`, but only for the placement's service.
+    /// The placement's service stays new even after a failure.
     Keep {
         /// Those that are known to be healthy. The step is refused if the service has others.
         successors: BTreeSet<RequestId>,
-        /// The surplus containers whose data it has taken. They are retired too.
-        renamed: BTreeSet<RequestId>,
+        /// That service, and those that cannot return without it.
+        services: BTreeSet<String>,
     },
     /// The successors take over.
     Succeed {
@@ -84,7 +82,6 @@ impl DeployStep {
             self,
             Self::Yield
                 | Self::Withhold
-                | Self::Notice
                 | Self::Add { .. }
                 | Self::Spare { .. }
                 | Self::Switch { .. }
@@ -142,12 +139,6 @@ pub(crate) fn step(
             rename(cluster, &mut placement, name);
             store(cluster, placement, member);
         }
-        (DeployStep::Notice, _) => {
-            for (placement, mut member) in undecided(cluster, &member.service) {
-                member.is_listed = true;
-                store(cluster, placement, member);
-            }
-        }
         (DeployStep::Switch { successors }, _) if is_undecided => {
             let mut members = undecided(cluster, &member.service);
             if successors != successors_in(&members) {
@@ -169,47 +160,28 @@ pub(crate) fn step(
         (
             DeployStep::Keep {
                 successors,
-                renamed,
+                services,
             },
             _,
         ) if is_undecided => {
-            let (own, others): (Vec<_>, Vec<_>) = undecided(cluster, &member.service)
-                .into_iter()
-                .partition(|(it, other)| {
-                    other.service == member.service || renamed.contains(&it.request)
-                });
+            let mut own = undecided(cluster, &member.service);
+            own.retain(|(_, other)| other.service == member.service);
             if successors != successors_in(&own) {
                 return Err(stale);
             }
-            let stopped = own.iter().flat_map(|(_, it)| it.stopped_dependents.clone());
-            let stopped = BTreeSet::from_iter(stopped);
-            complete(cluster, own);
-            for (placement, mut other) in others {
-                other.stopped_dependents.extend(&stopped);
-                other.kept.push(member.service.name.clone());
-                store(cluster, placement, other);
-            }
+            let project = member.service.project_key();
+            rollouts::edit(cluster, &project, |it| it.kept.extend(services));
         }
         (DeployStep::Succeed { successors }, _) if is_undecided => {
-            let members = undecided(cluster, &member.service);
-            if successors != successors_in(&members) {
+            if successors != successors_in(&undecided(cluster, &member.service)) {
                 return Err(stale);
             }
-            complete(cluster, members);
+            outcome::succeed(cluster, &member.service);
         }
         (DeployStep::Fail { reason }, _) if is_undecided => {
-            restore_dependents(cluster, &member.service);
-            roll_back(cluster, member.service, reason, Default::default());
+            outcome::fail(cluster, &member.service, reason);
         }
-        (DeployStep::Interrupt, Role::Successor { .. }) => {
-            let reason = format!("the new {} was stopped", member.replica);
-            let redirects = redirects(cluster, &member.service);
-            // The client that stops the project does not see them.
-            let mut surplus = undecided(cluster, &member.service);
-            surplus.retain(|(_, it)| it.is_surplus && it.is_hidden());
-            complete(cluster, surplus);
-            roll_back(cluster, member.service, reason, redirects);
-        }
+        (DeployStep::Interrupt, Role::Successor { .. }) => outcome::interrupt(cluster, &member),
         (DeployStep::Leave, Role::Restored { .. }) => cluster.put(placement),
         (DeployStep::Leave, Role::Successor { .. }) if cluster.deploys_whole_projects() => {
             cluster.put(placement);

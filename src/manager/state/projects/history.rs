@@ -75,9 +75,9 @@ impl Cluster {
         self.projects.histories.get(project)?.failed_rollback
     }
 
-    /// Returns when the last rollout of a stack ended, if it was a deploy that has failed.
-    pub fn failed_stack_deploy(&self, stack: &ProjectKey) -> Option<Timestamp> {
-        self.projects.histories.get(stack)?.failed_deploy
+    /// Returns when the last rollout ended, if it was a deploy that has failed.
+    pub fn failed_deploy(&self, project: &ProjectKey) -> Option<Timestamp> {
+        self.projects.histories.get(project)?.failed_deploy
     }
 
     /// Returns the revisions whose images and uploads must stay: those of projects that have not been removed.

@@ -1,9 +1,11 @@
-//! A *rollout* changes all services of a stack or project: it is a `flotilla stack deploy` or a `flotilla rollback`.
+//! A *rollout* changes all services of a stack or project: it is a `flotilla stack deploy`, a `flotilla rollback`, or a Compose `up` that
+//! replaces containers which start first. The containers of a project have [roles](crate::deploys) in it.
 //!
 //! **Invariant**: one command changes all specs, secrets and configs of a stack, and one command restores them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_model::deploy::ComposeService;
 use flotilla_model::revision::{FailedRollback, ProjectKey};
 use flotilla_model::{Caller, FileId, RequestId, ServiceFile, ServiceId, VersionedSpec};
 use jiff::Timestamp;
@@ -20,7 +22,7 @@ const MAX_OUTCOMES: usize = 4;
 pub struct Rollout {
     /// The ID.
     pub id: RequestId,
-    /// The client that has begun it.
+    /// The client that has begun it. Its identity is empty for Compose.
     pub caller: Caller,
     /// The revision that it restores.
     pub restores: Option<u64>,
@@ -30,7 +32,13 @@ pub struct Rollout {
     pub since: Timestamp,
     /// The reason why it is being reverted.
     pub failure: Option<String>,
-    /// The services that it waits for.
+    /// True once no more containers will join the rollout of a project. Compose creates none after it has listed the project.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_complete: bool,
+    /// The services of a project whose new version stays even after a failure.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept: BTreeSet<String>,
+    /// The services of a stack that it waits for.
     pub awaited: BTreeMap<ServiceId, Awaited>,
     /// The services that a success removes.
     obsolete: BTreeSet<ServiceId>,
@@ -62,6 +70,8 @@ pub enum RolloutStep {
     Begin(Box<Rollout>, Vec<StackChange>),
     /// See [`StackChange::Pin`].
     Pin(ServiceId, String),
+    /// Sets [`Rollout::is_complete`].
+    Complete,
     /// Undoes the changes, for this reason.
     Revert(String),
     /// Ends it, with the reason if it has failed.
@@ -116,6 +126,11 @@ impl Cluster {
             || history.is_some_and(|it| it.outcomes.iter().any(|(ended, _)| *ended == id))
     }
 
+    /// Returns the one with this ID.
+    pub fn rollout_with(&self, id: RequestId) -> Option<(&ProjectKey, &Rollout)> {
+        self.rollouts().find(|(_, rollout)| rollout.id == id)
+    }
+
     /// Returns the one that waits for a service.
     pub fn rollout_of(&self, service: ServiceId) -> Option<(&ProjectKey, &Rollout)> {
         self.rollouts()
@@ -133,6 +148,8 @@ impl Rollout {
             timeout_seconds,
             since: Timestamp::UNIX_EPOCH,
             failure: None,
+            is_complete: false,
+            kept: BTreeSet::new(),
             awaited: BTreeMap::new(),
             obsolete: BTreeSet::new(),
             removed: Vec::new(),
@@ -269,6 +286,9 @@ pub(crate) fn step(
             outcome?;
         }
         (RolloutStep::Pin(service, text), Some(_)) => pin(cluster, project, service, &text),
+        (RolloutStep::Complete, Some(_)) => edit(cluster, project, |it| it.is_complete = true),
+        // A container may have joined since the decision.
+        (RolloutStep::Finish(_), Some(_)) if has_undecided(cluster, project) => {}
         (RolloutStep::Revert(reason), Some(rollout)) if rollout.failure.is_none() => {
             revert(cluster, project, rollout, reason)
         }
@@ -278,9 +298,26 @@ pub(crate) fn step(
             &rollout,
             failure.or(rollout.failure.clone()),
         ),
-        (RolloutStep::Pin(..) | RolloutStep::Revert(_) | RolloutStep::Finish(_), _) => {}
+        _ => {}
     }
     Ok(Change::Deploy)
+}
+
+/// Begins the rollout of a project for a container of Compose, or lets more containers join the one in progress.
+pub(crate) fn grow(cluster: &mut Cluster, project: &ProjectKey, id: RequestId) {
+    let new = Rollout {
+        since: cluster.now,
+        ..Rollout::new(id, Caller::admin(String::new()), None, 0)
+    };
+    let rollouts = &mut cluster.projects_mut().rollouts;
+    rollouts.entry(project.clone()).or_insert(new).is_complete = false;
+}
+
+fn has_undecided(cluster: &Cluster, project: &ProjectKey) -> bool {
+    let service = ComposeService::any_of(project);
+    !project.is_stack
+        && cluster.deploys_whole_projects()
+        && cluster.undecided_with(&service).next().is_some()
 }
 
 /// Records progress in the rollout that waits for a service. Returns false if there is none.
@@ -442,7 +479,12 @@ fn restore(cluster: &mut Cluster, id: ServiceId, awaited: &Awaited) -> Result<()
     Ok(())
 }
 
-fn finish(cluster: &mut Cluster, project: &ProjectKey, rollout: &Rollout, failure: Option<String>) {
+pub(crate) fn finish(
+    cluster: &mut Cluster,
+    project: &ProjectKey,
+    rollout: &Rollout,
+    failure: Option<String>,
+) {
     if failure.is_none() {
         for id in &rollout.obsolete {
             services::remove_service(cluster, *id);
@@ -522,7 +564,11 @@ fn await_service(
     }
 }
 
-fn edit<T>(cluster: &mut Cluster, project: &ProjectKey, change: impl FnOnce(&mut Rollout) -> T) {
+pub(crate) fn edit<T>(
+    cluster: &mut Cluster,
+    project: &ProjectKey,
+    change: impl FnOnce(&mut Rollout) -> T,
+) {
     if let Some(rollout) = cluster.projects_mut().rollouts.get_mut(project) {
         change(rollout);
     }

@@ -65,7 +65,7 @@ impl Backlogs {
                 Key::Container(id) => (now.placement_of(id), None),
                 Key::Request(request) => (now.placement(request), None),
                 Key::Node(node) | Key::ContainersOf(node) => (None, Some(node)),
-                Key::Network(_) | Key::Service(_) => (None, None),
+                Key::Network(_) | Key::Service(_) | Key::Rollout(_) => (None, None),
             };
             let on_node = node.into_iter().flat_map(|node| now.placements_on(node));
             on_node

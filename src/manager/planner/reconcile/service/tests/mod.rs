@@ -267,6 +267,7 @@ impl World {
             | Action::Reclassify(_)
             | Action::FetchCreateSpec(_)
             | Action::Evacuate(..)
+            | Action::Conclude(_)
             | Action::Requeue(_) => panic!("unexpected action"),
         }
         true
