@@ -1,25 +1,26 @@
-//! Rolls Compose projects back. The leader sends itself the requests that Compose would send for the former files, so a service
-//! is replaced exactly as in an update. [`flotilla_planner::rollouts::compose`] plans them.
+//! Creates the containers of a Compose project's rollback, with the checks of a client's create. They join a deploy, which the
+//! reconciler starts and decides. [`flotilla_planner::rollouts::compose`] plans them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::create::Body;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::hidden::without_values;
 use flotilla_control::{CreateSpec, InProgress, Leader, Periodic};
+use flotilla_model::deploy::ComposeService;
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, ClientRole, ContainerId, RequestId};
 use flotilla_planner::access::redaction::redact_error;
-use flotilla_planner::revisions::compose::{SavedReplica, anonymous_mounts};
-use flotilla_planner::revisions::{self, SavedSpecs};
-use flotilla_planner::rollouts::compose::{self, ServicePlan};
+use flotilla_planner::deploys::{membership, service_of};
+use flotilla_planner::revisions::SavedSpecs;
+use flotilla_planner::revisions::compose::SavedReplica;
+use flotilla_planner::rollouts::compose;
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
-use flotilla_runtime::wait::poll_until;
-use flotilla_state::Cluster;
-use flotilla_state::projects::Rollout;
+use flotilla_state::projects::{Rollout, RolloutStep};
+use flotilla_state::{Cluster, DeployStep};
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -31,10 +32,10 @@ use crate::server::cross_origin::Transport;
 use crate::server::internal_client::{InternalClient, escaped};
 use crate::{Proxy, access};
 
-/// The interval at which rollbacks are started, and at which they check their conditions, which include the time.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which rollbacks are started.
+const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Carries out the rollbacks of Compose projects whenever this manager leads. Never returns.
+/// Creates the containers of rollbacks whenever this manager leads. Never returns.
 pub fn roll_back_projects(proxy: Arc<Proxy>, tasks: Tasks) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let rollbacks = Rollbacks {
@@ -43,6 +44,13 @@ pub fn roll_back_projects(proxy: Arc<Proxy>, tasks: Tasks) -> BoxFuture<'static,
             running: InProgress::default(),
         };
         proxy.manager.core.background.repeat(rollbacks).await;
+    })
+}
+
+/// Returns the rollbacks that lack containers.
+fn growing(cluster: &Cluster) -> impl Iterator<Item = (&ProjectKey, &Rollout)> {
+    cluster.rollouts().filter(|(project, _)| {
+        !project.is_stack && cluster.is_rollback_growing(&ComposeService::any_of(project))
     })
 }
 
@@ -58,22 +66,19 @@ impl Periodic for Rollbacks<'_> {
     type Error = std::convert::Infallible;
 
     fn pause(&self) -> Duration {
-        POLL_INTERVAL
+        INTERVAL
     }
 
     async fn until_due(&mut self) {
-        let has_work = |cluster: &Cluster| cluster.rollouts().any(|(project, _)| !project.is_stack);
+        let has_work = |cluster: &Cluster| growing(cluster).next().is_some();
         self.proxy.manager.core.until_state(has_work).await;
         tokio::time::sleep(self.pause()).await;
     }
 
     async fn run(&mut self) -> Result<(), Self::Error> {
         let manager = &self.proxy.manager;
-        for (project, rollout) in manager.cluster().rollouts() {
-            if !project.is_stack
-                && manager.leader() == Leader::Me
-                && !self.running.contains(&rollout.id)
-            {
+        for (project, rollout) in growing(&manager.cluster()) {
+            if manager.leader() == Leader::Me && !self.running.contains(&rollout.id) {
                 let mark = self.running.mark(rollout.id);
                 let rollback = Rollback::new(self.proxy, project, rollout);
                 self.tasks
@@ -119,186 +124,88 @@ impl Rollback {
         }
     }
 
-    /// Ends the rollout, or leaves it to the next attempt.
+    /// Completes or fails the rollout, or leaves it to the next attempt.
     async fn run_while_leading(&self) {
         let manager = &self.api.proxy.manager;
-        let is_open = || {
-            manager
-                .cluster()
-                .rollout(&self.project)
-                .is_some_and(|open| open.id == self.rollout.id)
-        };
-        if manager.core.catch_up().await.is_err() || !is_open() {
+        if manager.core.catch_up().await.is_err() || !self.is_growing() {
             return;
         }
-        let failure = tokio::select! {
+        let step = tokio::select! {
             biased;
             () = manager.core.until_leader_changes(Leader::Me) => return,
-            outcome = self.restore() => outcome.err(),
+            outcome = self.create_all() => match outcome {
+                Ok(()) => RolloutStep::Complete,
+                Err(error) if error.status == StatusCode::MISDIRECTED_REQUEST => return,
+                Err(error) => RolloutStep::Revert(format!("{:.8000}", without_values(&error.message))),
+            },
         };
-        if failure
-            .as_ref()
-            .is_some_and(|error| error.status == StatusCode::MISDIRECTED_REQUEST)
-        {
-            return;
-        }
-        let failure = failure.map(|error| {
-            format!(
-                "the rollback of {} has stopped: {:.8000}",
-                self.project,
-                without_values(&error.message)
-            )
-        });
         if let Err(error) = manager
             .projects
-            .finish(&self.project, &self.rollout, failure)
+            .step(&self.project, &self.rollout, step)
             .await
         {
-            tracing::warn!(project = self.project.name, %error, "failed to record the end of a rollback");
+            tracing::warn!(project = self.project.name, %error, "failed to commit a step of a rollback");
         }
     }
 
-    async fn restore(&self) -> Result<(), ApiError> {
+    fn is_growing(&self) -> bool {
+        growing(&self.api.proxy.manager.cluster()).any(|(_, it)| it.id == self.rollout.id)
+    }
+
+    async fn create_all(&self) -> Result<(), ApiError> {
         let manager = &self.api.proxy.manager;
+        let projects = &manager.projects;
         let project = &self.project;
+        let service = ComposeService::any_of(project);
         self.api.proxy.fleet.until_listed().await;
-        // A deploy that the last leader has begun ends by itself.
-        self.wait("an earlier deploy has not ended", || {
-            manager.view(|view| compose::is_idle(view, project))
-        })
-        .await?;
-        manager
-            .deploys
-            .before_list(&project.name, &self.api.peer.caller)
-            .await;
-        let cluster = manager.cluster();
-        let number = self.rollout.restores.unwrap_or_default();
-        let revision = revisions::numbered(project, cluster.revisions(project), number)?;
-        let specs = manager
-            .projects
-            .specs_of(revision)
-            .await
-            .map_err(from_manager)?;
-        let plans = manager
-            .projects
-            .plan_containers(project, revision, &specs)
-            .await
-            .map_err(from_manager)?;
+        if manager.cluster().undecided_with(&service).next().is_some() {
+            let retry = projects.step(project, &self.rollout, RolloutStep::Retry);
+            retry.await.map_err(from_manager)?;
+        }
+        manager.deploys.until_cleaned_up(&service).await;
+        let planned = projects.plan_containers(project, self.rollout.restores.unwrap_or_default());
+        let (specs, plans) = planned.await.map_err(from_manager)?;
         // An engine would notice a missing network only at the start.
         for network in plans.iter().flat_map(|plan| &plan.networks) {
-            self.api
-                .call(
-                    Method::GET,
-                    &format!("/networks/{}", escaped(network)),
-                    None,
-                )
-                .await?;
+            let target = format!("/networks/{}", escaped(network));
+            self.api.call(Method::GET, &target, None).await?;
         }
-        // In a deploy, the old version serves until all services are good. Without one, each service is down while it changes.
-        let is_whole = manager.view(|view| compose::is_deployed_whole(view, project));
-        let mut restored = Vec::new();
-        for batch in plans.chunks(if is_whole { plans.len().max(1) } else { 1 }) {
-            restored.extend(
-                batch
-                    .iter()
-                    .zip(self.restore_services(batch, &specs).await?),
-            );
+        for id in plans.iter().flat_map(|plan| &plan.leftovers) {
+            let target = format!("/containers/{id}?force=1");
+            self.api.call(Method::DELETE, &target, None).await?;
         }
-        let is_intact = manager.view(|view| {
-            restored
-                .iter()
-                .try_for_each(|(plan, started)| compose::check_still_there(view, plan, started))
-        });
-        is_intact.map_err(|failure| ApiError::conflict(failure.reason))
-    }
-
-    /// Returns the containers of each plan that it has seen become healthy.
-    async fn restore_services(
-        &self,
-        plans: &[ServicePlan],
-        specs: &SavedSpecs,
-    ) -> Result<Vec<Vec<ContainerId>>, ApiError> {
-        let manager = &self.api.proxy.manager;
-        let mut all = Vec::new();
-        for plan in plans {
-            all.push(self.replace(plan, specs).await?);
-        }
+        // A service that returns may need the name of a container that goes.
         for id in plans.iter().flat_map(|plan| &plan.surplus) {
-            self.remove_surplus(*id).await?;
-        }
-        let caller = &self.api.peer.caller;
-        if let Some(failure) = manager
-            .deploys
-            .before_list(&self.project.name, caller)
-            .await
-        {
-            return Err(ApiError::internal(failure));
-        }
-        let mut began = clock::instant();
-        for id in all.iter().flatten() {
-            began = clock::instant();
-            self.post(*id, "start").await?;
-        }
-        for (plan, started) in plans.iter().zip(&mut all) {
-            started.extend(&plan.unproven);
-            let known = OnceLock::new();
-            self.wait(&format!("{} is not healthy", plan.change.object), || {
-                let outcome = manager.view(|view| {
-                    compose::start_outcome(view, plan, started, clock::instant() - began)
-                });
-                outcome.is_some_and(|outcome| known.set(outcome).is_ok())
-            })
-            .await?;
-            if let Some(Err(failure)) = known.into_inner() {
-                return Err(ApiError::conflict(manager.projects.explain(failure).await));
+            let (_, container) = self.api.proxy.container(&id.to_string())?;
+            let spare = manager.view(|view| membership::as_surplus(view, &container));
+            for step in spare.into_iter().chain([DeployStep::AcknowledgeRemoval]) {
+                self.step(*id, step).await?;
             }
         }
-        Ok(all)
-    }
-
-    /// Creates the containers of a service in place of its present ones. Returns the containers to start.
-    async fn replace(
-        &self,
-        plan: &ServicePlan,
-        specs: &SavedSpecs,
-    ) -> Result<Vec<ContainerId>, ApiError> {
-        for id in &plan.leftovers {
-            self.remove(*id).await?;
-        }
-        let mut unstarted = plan.stopped.clone();
-        for (replica, replaced) in &plan.creates {
-            let id = self.create(replica, *replaced, specs).await?;
+        for (replica, replaced) in plans.iter().flat_map(|plan| &plan.creates) {
+            let id = self.create(replica, *replaced, &specs).await?;
             if let Some(replaced) = replaced {
-                self.remove(*replaced).await?;
-                self.post(id, &format!("rename?name={}", escaped(&replica.name)))
-                    .await?;
+                self.step(*replaced, DeployStep::AcknowledgeRemoval).await?;
+                self.step(id, DeployStep::Swap).await?;
             }
-            unstarted.push(id);
         }
-        Ok(unstarted)
+        for id in plans.iter().flat_map(|plan| &plan.stopped) {
+            let (_, container) = self.api.proxy.container(&id.to_string())?;
+            if let Some(service) = manager.view(|view| service_of(view, &container)) {
+                self.step(*id, DeployStep::Resume { service }).await?;
+            }
+        }
+        Ok(())
     }
 
-    async fn remove_surplus(&self, id: ContainerId) -> Result<(), ApiError> {
+    /// Commits a step for a container, unless another client has taken the deploy over.
+    async fn step(&self, id: ContainerId, step: DeployStep) -> Result<(), ApiError> {
         let proxy = &self.api.proxy;
-        let manager = &proxy.manager;
-        if let Some(placement) = manager.cluster().placement_of(id) {
-            manager
-                .deploys
-                .spare(placement)
-                .await
-                .map_err(from_manager)?;
-        }
-        self.post(id, "stop").await?;
-        // A deploy keeps the log when it removes the container.
-        if let Some(container) = proxy
-            .fleet
-            .inventory
-            .get(&id)
-            .filter(|it| !it.state.is_up())
-        {
-            manager.history.keep_replaced_log(&container).await;
-        }
-        self.remove(id).await
+        let (_, container) = proxy.container(&id.to_string())?;
+        let request = container.request.filter(|_| self.is_growing());
+        let request = request.ok_or_else(|| ApiError::conflict("the deploy has changed"))?;
+        let step = proxy.manager.deploys.step_and_rename(request, step);
+        step.await.map_err(from_manager)
     }
 
     /// Creates a container from its saved spec, under the temporary name of a successor if it replaces one.
@@ -312,18 +219,10 @@ impl Rollback {
         let caller = &self.api.peer.caller;
         let spec = CreateSpec::decode(replica.create_spec.as_bytes())
             .map_err(|error| ApiError::internal(error.to_string()))?;
-        let (name, mounts) = match replaced {
-            Some(id) => (
-                format!("{:.12}_{}", id.to_string(), replica.name),
-                anonymous_mounts(
-                    &self
-                        .api
-                        .call(Method::GET, &format!("/containers/{id}/json"), None)
-                        .await?,
-                ),
-            ),
-            None => (replica.name.clone(), replica.mounts.clone()),
-        };
+        let name = replaced.map_or_else(
+            || replica.name.clone(),
+            |id| format!("{:.12}_{}", id.to_string(), replica.name),
+        );
         let team = access::team_of(proxy, caller)?;
         let bytes = proxy.manager.view(|view| {
             compose::restored_body(
@@ -332,16 +231,20 @@ impl Rollback {
                 specs,
                 &spec.body,
                 spec.image.as_deref(),
-                &mounts,
+                replica,
             )
         })?;
-        let request = read_create(
+        let mut request = read_create(
             proxy,
             caller.team.as_ref(),
             &mut Body::parse(&bytes)?,
             spec.version,
         )
         .await?;
+        let update = request.update.as_mut();
+        update
+            .ok_or_else(|| ApiError::conflict("the deploy has changed"))?
+            .is_restored = true;
         let input = CreateInput {
             name: Some(name),
             body: &bytes,
@@ -363,12 +266,7 @@ impl Rollback {
             .as_str()
             .and_then(|id| id.parse().ok())
             .ok_or_else(|| ApiError::conflict(redact_error(&reply.message(), &bytes)))?;
-        if let Err(error) = self.complete(id, &spec).await {
-            self.api
-                .call(Method::DELETE, &format!("/containers/{id}"), None)
-                .await?;
-            return Err(error);
-        }
+        self.complete(id, &spec).await?;
         Ok(id)
     }
 
@@ -388,31 +286,5 @@ impl Rollback {
             .keep_copies(&container, &spec.copies)
             .await
             .map_err(from_manager)
-    }
-
-    /// Stops and removes a container, but not its volumes.
-    async fn remove(&self, id: ContainerId) -> Result<(), ApiError> {
-        self.post(id, "stop").await?;
-        self.api
-            .call(Method::DELETE, &format!("/containers/{id}"), None)
-            .await
-            .map(drop)
-    }
-
-    async fn post(&self, id: ContainerId, verb: &str) -> Result<(), ApiError> {
-        self.api
-            .call(Method::POST, &format!("/containers/{id}/{verb}"), None)
-            .await
-            .map(drop)
-    }
-
-    async fn wait(&self, problem: &str, condition: impl Fn() -> bool) -> Result<(), ApiError> {
-        let seconds = self.rollout.timeout_seconds;
-        let waited = tokio::time::timeout(
-            Duration::from_secs(seconds.into()),
-            poll_until(POLL_INTERVAL, condition),
-        )
-        .await;
-        waited.map_err(|_| ApiError::conflict(format!("{problem} after {seconds} seconds")))
     }
 }

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::Command;
+use crate::projects::RolloutStep;
 use crate::protection::RepositoryStep;
 use crate::restarts::RestartStep;
 
@@ -151,7 +152,7 @@ impl Command {
             self,
             Self::SetComposeAddress { .. }
                 | Self::StepRollout {
-                    step: crate::projects::RolloutStep::Complete,
+                    step: RolloutStep::Complete | RolloutStep::Retry,
                     ..
                 }
         ) {

@@ -24,6 +24,11 @@ pub(super) fn reserve(cluster: &mut Cluster, reservation: Reservation) -> Result
         check_same(cluster, before, &reservation)?;
         return Ok(Change::Placement(request));
     }
+    let restored = reservation.deploy.as_ref().filter(|it| it.is_restored);
+    if restored.is_some_and(|it| !cluster.is_rollback_growing(&it.service)) {
+        let name = reservation.name;
+        return Err(Refusal::DeployChanged { name });
+    }
     check_schedulable(cluster, reservation.node)?;
     teams::check_ownership(cluster, &reservation)?;
     cluster.check_container_ports(reservation.team.as_ref(), &reservation.ports)?;

@@ -64,6 +64,9 @@ pub struct DeployMember {
     /// True for a successor whose service alone writes to its data. Once that is ready, the old version may be unable to read it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_own_data: bool,
+    /// True if the successor needs a port that the predecessor keeps even while it is stopped. That one is removed instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_final: bool,
     /// True for a predecessor that the client has removed without a successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_surplus: bool,
@@ -143,6 +146,12 @@ pub struct NewSuccessor {
     /// See [`DeployMember::has_own_data`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_own_data: bool,
+    /// See [`DeployMember::is_final`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_final: bool,
+    /// True if a rollback creates it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 /// A deploy that was rolled back. Its client may not know yet.
@@ -176,6 +185,7 @@ impl DeployMember {
             stops_first: false,
             stops_late: false,
             has_own_data: false,
+            is_final: false,
             is_surplus: false,
             is_switched: false,
             stopped_dependents: Vec::new(),

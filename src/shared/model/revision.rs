@@ -27,7 +27,7 @@ pub struct ProjectHistory {
     pub revisions: Vec<Revision>,
     /// The last rollouts that have ended, each with the reason if it has failed.
     pub outcomes: Vec<(RequestId, Option<String>)>,
-    /// The rollback of a Compose project that has failed since the latest revision. It may have restored some services.
+    /// The rollback of a Compose project that has failed since the latest revision. It may have restored a service with its own data.
     pub failed_rollback: Option<FailedRollback>,
     /// When the last rollout ended, if it was a deploy that has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

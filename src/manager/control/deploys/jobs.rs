@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_engine::Host;
-use flotilla_model::ContainerId;
-use flotilla_model::Placement;
 use flotilla_model::deploy::{DeployMember, Role};
-use flotilla_model::inventory::Container;
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{ContainerId, Placement, RequestId};
 use flotilla_planner::deploys::DeployJob;
 use flotilla_planner::trial;
 use flotilla_runtime::clock;
@@ -15,6 +14,7 @@ use flotilla_state::{Command, DeployStep};
 use futures_util::future::BoxFuture;
 
 use super::Deploys;
+use crate::Error;
 use crate::engine_calls::{STOP_TIMEOUT, rename, with_output};
 use crate::job_error::JobError;
 use crate::leader::term::Term;
@@ -55,21 +55,29 @@ impl Deploys {
                 (DeployJob::Fail, Some(member)) if member.is_successor() => {
                     self.fail(host, placement, member, &container).await
                 }
-                (DeployJob::Restart, Some(member))
+                (DeployJob::Start, Some(member))
                     if member.role == Role::Restored { must_start: true } =>
                 {
-                    let _start = term.containers.first_starts.mark(request);
-                    self.core
-                        .commit(Command::AcquireResources {
-                            request,
-                            running: false,
-                        })
-                        .await?;
-                    self.rescheduler.start_container(term, host, id).await?;
+                    self.start(term, host, request, id).await?;
                     if !member.may_stop_late(clock::now()) {
                         self.step_unless_ended(request, DeployStep::Leave).await?;
                     }
                     Ok(())
+                }
+                (DeployJob::Start, Some(member))
+                    if member.is_successor() && container.state == RunState::Created =>
+                {
+                    self.until_startable(&container).await?;
+                    match self.start(term, host, request, id).await {
+                        Err(JobError::Container { source, .. })
+                            if matches!(*source, Error::Conflict(_)) =>
+                        {
+                            Ok(self
+                                .fail_start(request, member, &source.to_string())
+                                .await?)
+                        }
+                        outcome => outcome,
+                    }
                 }
                 (DeployJob::Remove, Some(member)) if member.is_retired() => {
                     self.stop(term, host, placement, &container).await?;
@@ -81,6 +89,21 @@ impl Deploys {
                 _ => Ok(()),
             }
         })
+    }
+
+    async fn start(
+        &self,
+        term: &Term,
+        host: &Arc<Host>,
+        request: RequestId,
+        id: ContainerId,
+    ) -> Result<(), JobError> {
+        let _start = term.containers.first_starts.mark(request);
+        let running = false;
+        self.core
+            .commit(Command::AcquireResources { request, running })
+            .await?;
+        self.rescheduler.start_container(term, host, id).await
     }
 
     /// Lets a container's clients finish, and stops it.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::deploy::ComposeService;
+use api_compat::protocol::hidden::without_values;
+use flotilla_model::deploy::{ComposeService, DeployMember};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Caller, Placement, RequestId};
 use flotilla_planner::deploys::{
@@ -147,11 +148,22 @@ impl Deploys {
         Ok(Some(mark))
     }
 
-    /// Waits until no service with its own data is about to be kept, so that a failure cannot undo it.
-    pub async fn until_kept(&self, service: &ComposeService) {
-        let _ = self
-            .wait(LIST_TIMEOUT, |view| !own_data::is_keeping(view, service))
-            .await;
+    /// Fails the deploy of a successor that has not started. A service with its own data is kept first, if it is about to be.
+    pub async fn fail_start(
+        &self,
+        request: RequestId,
+        member: &DeployMember,
+        error: &str,
+    ) -> Result<(), Error> {
+        let replica = &member.replica;
+        let reason = format!(
+            "the new {replica} did not start: {:.2000}",
+            without_values(error)
+        );
+        let is_kept = |view: &View<'_>| !own_data::is_keeping(view, &member.service);
+        let _ = self.wait(LIST_TIMEOUT, is_kept).await;
+        self.step_unless_ended(request, DeployStep::Fail { reason })
+            .await
     }
 
     /// Acknowledges the stop or the removal of a predecessor. Returns once it has stopped and given up its name, as far as the
@@ -262,9 +274,14 @@ impl Deploys {
             }
         };
         let _ = tokio::time::timeout(SWITCH_TIMEOUT, switched).await;
+        self.until_renamed(service).await;
+        Ok(())
+    }
+
+    /// Waits until a project's containers have the names that its deploy has chosen.
+    pub(crate) async fn until_renamed(&self, service: &ComposeService) {
         let is_renamed = |view: &View<'_>| !requests::is_renaming(view, service);
         let _ = self.wait(LIST_TIMEOUT, is_renamed).await;
-        Ok(())
     }
 
     /// Waits until the outcome of a deploy is carried out. It is final, so the client gets it after a timeout too.

@@ -113,20 +113,7 @@ impl Files {
         host: &'a Arc<Host>,
         placement: &'a Placement,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        // A rollback starts its containers through the API too.
-        let seen = (placement.container).and_then(|id| self.core.fleet.inventory.get(&id));
-        let name = seen.and_then(|it| it.label(labels::COMPOSE_PROJECT));
-        let cluster = self.core.cluster();
-        let is_restored = cluster.rollouts().any(|(project, rollout)| {
-            rollout.restores.is_some()
-                && name.as_ref() == Some(&project.name)
-                && project.team == placement.team
-        });
-        let mode = match is_restored {
-            true => PushMode::Restore,
-            false => PushMode::Whole,
-        };
-        self.refresh(host, placement, mode)
+        self.refresh(host, placement, PushMode::Whole)
     }
 
     fn refresh<'a>(

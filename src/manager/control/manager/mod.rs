@@ -109,7 +109,14 @@ impl Manager {
             &services,
         );
         let deploys = Deploys::new(&core, &history, &cleanup, &services, &rescheduler);
-        let projects = Projects::new(&core, &history, &containers, &services, &autoscaler);
+        let projects = Projects::new(
+            &core,
+            &history,
+            &containers,
+            &services,
+            &autoscaler,
+            &deploys,
+        );
         let protector = Protector::new(&core, &volumes, &files, &rescheduler, state_source);
         Arc::new(Self {
             metrics: Arc::clone(&core.metrics),

@@ -23,7 +23,7 @@ use flotilla_runtime::KeyedLock;
 use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
 
-use crate::{Autoscaler, Containers, Core, History, Services};
+use crate::{Autoscaler, Containers, Core, Deploys, History, Services};
 
 pub use requests::StackRequest;
 
@@ -35,6 +35,7 @@ pub struct Projects {
     containers: Arc<Containers>,
     services: Arc<Services>,
     autoscaler: Arc<Autoscaler>,
+    deploys: Arc<Deploys>,
     /// The projects that may have changed since their latest revision.
     unrecorded: Mutex<BTreeMap<ProjectKey, recording::Unrecorded>>,
     /// Held while a project is compared with that revision.
@@ -48,6 +49,7 @@ impl Projects {
         containers: &Arc<Containers>,
         services: &Arc<Services>,
         autoscaler: &Arc<Autoscaler>,
+        deploys: &Arc<Deploys>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
@@ -55,6 +57,7 @@ impl Projects {
             containers: Arc::clone(containers),
             services: Arc::clone(services),
             autoscaler: Arc::clone(autoscaler),
+            deploys: Arc::clone(deploys),
             unrecorded: Mutex::default(),
             locks: KeyedLock::default(),
         })

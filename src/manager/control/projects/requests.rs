@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{PlannedChange, RolloutPlan};
-use flotilla_model::revision::{ProjectKey, Revision};
+use flotilla_model::revision::ProjectKey;
 use flotilla_planner::revisions::{self, SavedSpecs};
 use flotilla_planner::rollouts::capacity;
 use flotilla_planner::rollouts::compose::{self, ServicePlan};
@@ -89,6 +89,10 @@ impl Projects {
                     project: project.to_string(),
                 }));
             }
+            if !project.is_stack && !cluster.deploys_whole_projects() {
+                let advice = "finish the upgrade of the managers first";
+                return Err(Error::Conflict(format!("cannot roll {project} back: {advice}")));
+            }
             let number = match rollout.restores {
                 Some(number) => number,
                 None => revisions::default_target(&cluster, project, is_recorded).map_err(Error::Rejected)?,
@@ -101,16 +105,16 @@ impl Projects {
                 )));
             }
             rollout.restores = Some(revision.number);
-            let specs = self.specs_of(revision).await?;
             let mut target = Target::default();
             let mut of_containers = Vec::new();
             if project.is_stack {
+                let specs = self.specs_to_restore(project, number).await?;
                 target = self
                     .core
                     .view(|view| Target::of_revision(view, project, &specs))
                     .map_err(Error::Rejected)?;
             } else {
-                of_containers = self.plan_containers(project, revision, &specs).await?;
+                (_, of_containers) = self.plan_containers(project, number).await?;
             }
             self.check_capacity(project, &mut target, &rollout)?;
             let mut plan = if is_dry_run {
@@ -132,22 +136,35 @@ impl Projects {
         }))
     }
 
-    /// Returns the changes that bring a Compose project to a revision, which has these specs.
+    /// Returns the specs that a rollback to a revision restores.
+    async fn specs_to_restore(
+        &self,
+        project: &ProjectKey,
+        number: u64,
+    ) -> Result<SavedSpecs, Error> {
+        let cluster = self.core.cluster();
+        let revisions = cluster.revisions(project);
+        let revision = revisions::numbered(project, revisions, number).map_err(Error::Rejected)?;
+        self.specs_of(revision).await
+    }
+
+    /// Returns the specs of a Compose project's rollback to a revision, and its changes.
     pub async fn plan_containers(
         &self,
         project: &ProjectKey,
-        revision: &Revision,
-        specs: &SavedSpecs,
-    ) -> Result<Vec<ServicePlan>, Error> {
+        number: u64,
+    ) -> Result<(SavedSpecs, Vec<ServicePlan>), Error> {
+        let specs = self.specs_to_restore(project, number).await?;
         let current = self
             .save_replicas(
                 self.core
                     .view(|view| revisions::compose::replicas(view, project)),
             )
             .await?;
-        self.core
-            .view(|view| compose::plan(view, project, &current, revision, specs))
-            .map_err(Error::Rejected)
+        let plans = self
+            .core
+            .view(|view| compose::plan(view, project, &current, number, &specs));
+        Ok((specs, plans.map_err(Error::Rejected)?))
     }
 
     /// Responds to a request that is repeated after a leader change with the rollout that it has begun, but without its changes.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_model::deploy::ComposeService;
 use flotilla_model::revision::{Author, ProjectKey};
 use flotilla_model::{RequestId, ServiceId};
 use flotilla_planner::rollouts::progress::{self, Verdict};
@@ -36,7 +37,7 @@ impl Projects {
     }
 
     /// Ends a rollout, and records the revision that it has led to.
-    pub async fn finish(
+    async fn finish(
         &self,
         project: &ProjectKey,
         rollout: &Rollout,
@@ -55,7 +56,7 @@ impl Projects {
     }
 
     /// Returns the reason for a failure, with the end of its container's log.
-    pub async fn explain(&self, failure: RolloutFailure) -> String {
+    pub(super) async fn explain(&self, failure: RolloutFailure) -> String {
         let fleet = &self.core.fleet;
         let found = failure
             .container
@@ -68,38 +69,47 @@ impl Projects {
 
     async fn conclude(
         &self,
-        stack: &ProjectKey,
+        project: &ProjectKey,
         rollout: &Rollout,
         verdict: Verdict,
     ) -> Result<(), Error> {
         let reason = match verdict {
+            Verdict::Succeeded if !project.is_stack => {
+                let service = ComposeService::any_of(project);
+                self.deploys.until_cleaned_up(&service).await;
+                self.deploys.until_renamed(&service).await;
+                let failure = (rollout.failure.as_ref())
+                    .map(|reason| format!("the rollback of {project} was undone: {reason}"));
+                return self.finish(project, rollout, failure).await;
+            }
             Verdict::Succeeded => {
                 let failure = rollout
                     .failure
                     .as_ref()
-                    .map(|reason| format!("{stack} was rolled back: {reason}"));
-                return self.finish(stack, rollout, failure).await;
+                    .map(|reason| format!("{project} was rolled back: {reason}"));
+                return self.finish(project, rollout, failure).await;
             }
             Verdict::Failed(failure) => self.explain(failure).await,
             Verdict::TimedOut(services) => self.timeout_reason(rollout, &services),
         };
         if let Some(first) = &rollout.failure {
             let failure = format!(
-                "{first}\nThe former specs of {stack} were restored, but they do not run either: {reason}"
+                "{first}\nThe former specs of {project} were restored, but they do not run either: {reason}"
             );
-            return self.finish(stack, rollout, Some(failure)).await;
+            return self.finish(project, rollout, Some(failure)).await;
         }
         tracing::warn!(
-            stack = stack.name,
+            stack = project.name,
             reason = reason.lines().next(),
             "rolling back a stack"
         );
         // The update itself may have pulled a tag.
         for (service, text) in self.core.view(|view| images::pinned_specs(view, rollout)) {
-            self.step(stack, rollout, RolloutStep::Pin(service, text))
+            self.step(project, rollout, RolloutStep::Pin(service, text))
                 .await?;
         }
-        self.step(stack, rollout, RolloutStep::Revert(reason)).await
+        self.step(project, rollout, RolloutStep::Revert(reason))
+            .await
     }
 
     fn timeout_reason(&self, rollout: &Rollout, services: &[ServiceId]) -> String {
@@ -123,7 +133,8 @@ impl Projects {
         )
     }
 
-    async fn step(
+    /// Commits a step of a rollout. It has no effect once that has ended.
+    pub async fn step(
         &self,
         project: &ProjectKey,
         rollout: &Rollout,

@@ -126,7 +126,8 @@ fn pause(view: &View<'_>, members: &[Participant<'_>]) -> SignedDuration {
     view.now.duration_since(last.unwrap_or(view.now))
 }
 
-fn has_expired(
+/// Returns true if a deploy has made no progress for this long.
+pub(super) fn has_expired(
     view: &View<'_>,
     progress: &Progress<'_>,
     members: &[Participant<'_>],

@@ -37,6 +37,8 @@ pub struct Update {
     /// The paths that its image declares as volumes, if they are known.
     declared: Option<Vec<String>>,
     start_checks: Option<StartChecks>,
+    /// True if a rollback creates it. It then joins in any case, and its predecessor serves for as long as possible.
+    pub is_restored: bool,
 }
 
 /// The decision about a client's new container.
@@ -77,6 +79,7 @@ impl Update {
             obstacle: update_order::obstacle(body, wanted),
             declared: None,
             start_checks: None,
+            is_restored: false,
         }))
     }
 
@@ -170,10 +173,11 @@ impl Scheduler {
         let own_data = overlap::own_data(view, &new.service, update, replaced);
         let stopping = NewSuccessor {
             stops_first: true,
+            stops_late: update.is_restored,
             has_own_data: own_data.is_some() && view.cluster.deploys_whole_projects(),
             ..new.clone()
         };
-        if update.order == Order::StopFirst {
+        if update.order == Order::StopFirst || new.is_final {
             return place(input, Some(stopping));
         }
         // The successor of an unfinished deploy has no clients, and the client removes it at once.
@@ -206,7 +210,7 @@ impl Scheduler {
         );
         let late = NewSuccessor {
             stops_late: view.cluster.deploys_whole_projects()
-                && !is_stopped_for_dependency(view, input, replaced),
+                && (update.is_restored || !is_stopped_for_dependency(view, input, replaced)),
             ..stopping
         };
         Ok(place(input, Some(late))?.with_warning(Some(warning)))
@@ -276,17 +280,24 @@ fn check_replaced_exists(view: &View<'_>, input: &CreateInput<'_>) -> Result<(),
 
 /// Returns how the container joins a deploy. There is none for a job, or for a service that has only stopped containers.
 fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
-    let service = &input.update?.service;
+    let Update {
+        service,
+        is_restored,
+        ..
+    } = input.update?;
     let wanted = input.wanted;
     let name = input.name.as_deref()?;
-    if awaited(&project_containers(view, service), COMPLETED).contains(&service.name) {
+    if !is_restored
+        && awaited(&project_containers(view, service), COMPLETED).contains(&service.name)
+    {
         return None;
     }
     let running = running_replicas(view, service);
-    let is_underway = view
-        .cluster
-        .deploy_of(service)
-        .any(|(_, member)| member.service == *service && !member.is_retired());
+    let is_underway = *is_restored
+        || view
+            .cluster
+            .deploy_of(service)
+            .any(|(_, member)| member.service == *service && !member.is_retired());
     let added = |replica: &str| NewSuccessor {
         stopped_dependents: stopped_dependents(view, service),
         service: service.clone(),
@@ -296,6 +307,8 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
         stops_first: false,
         stops_late: false,
         has_own_data: false,
+        is_final: false,
+        is_restored: *is_restored,
     };
     let Some(short_id) = predecessor_in(name) else {
         let own = version(|label| wanted.label(label).map(str::to_owned));
@@ -324,12 +337,17 @@ fn successor(view: &View<'_>, input: &CreateInput<'_>) -> Option<NewSuccessor> {
             .iter()
             .any(|other| replaced.container == Some(other.id));
     let is_needed = is_underway || is_replaced_running || !running.is_empty();
-    if !is_needed || holds_port || replaced.team != service.team || replaced.belongs_to_task() {
+    if !is_needed
+        || (holds_port && !is_restored)
+        || replaced.team != service.team
+        || replaced.belongs_to_task()
+    {
         return None;
     }
     Some(NewSuccessor {
         replaces: Some(replaced.request),
         is_replaced_running,
+        is_final: holds_port,
         ..added(name.split_once('_')?.1)
     })
 }

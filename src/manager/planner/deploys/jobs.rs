@@ -9,7 +9,7 @@ use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Key, Placement};
 use flotilla_state::{Command, DeployStep};
 
-use super::{observed, outcome};
+use super::{observed, outcome, project_containers, starts};
 use crate::reconcile::{Action, Job, Progress};
 use crate::view::View;
 
@@ -27,8 +27,8 @@ pub enum DeployJob {
     Stop,
     /// Reads the log of a broken successor, and rolls the deploy back.
     Fail,
-    /// Starts a restored predecessor.
-    Restart,
+    /// Starts a restored container, or a successor in a rollback.
+    Start,
     /// Drains, stops and removes a retired container.
     Remove,
 }
@@ -125,7 +125,10 @@ fn on_reachable_node(
             None
         }
         Role::Restored { must_start: true } => {
-            (!waits_for_successor(view, placement)).then(|| run(DeployJob::Restart, container))
+            let project = project_containers(view, &member.service);
+            let must_wait = waits_for_successor(view, placement)
+                || starts::awaits_dependency(view, &project, container, member);
+            (!must_wait).then(|| run(DeployJob::Start, container))
         }
         Role::Restored { must_start: false } => Some(commit(DeployStep::Leave, placement)),
     }
@@ -196,11 +199,11 @@ fn has_failed_successor(view: &View<'_>, placement: &Placement, member: &DeployM
     })
 }
 
-fn run(job: DeployJob, container: &Container) -> Action {
+pub(super) fn run(job: DeployJob, container: &Container) -> Action {
     Action::Run(container.host.id, Job::Deploy(job, container.id))
 }
 
-const fn commit(step: DeployStep, placement: &Placement) -> Action {
+pub(super) const fn commit(step: DeployStep, placement: &Placement) -> Action {
     Action::Commit(Command::StepDeploy {
         request: placement.request,
         step,

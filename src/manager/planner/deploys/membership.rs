@@ -84,11 +84,19 @@ pub fn spare(view: &View<'_>, placement: &Placement) -> Option<DeployStep> {
     {
         return None;
     }
-    let has_own_data = overlap::has_unshared_data(view, &service, container);
     // The service that takes the data may have started before this stop.
-    let is_overdue = has_own_data && overlap::has_new_writer(view, &service, container);
-    (!is_overdue).then(|| DeployStep::Spare {
-        stops_first: has_own_data || overlap::host_ports(placement).next().is_some(),
+    let is_overdue = overlap::has_unshared_data(view, &service, container)
+        && overlap::has_new_writer(view, &service, container);
+    as_surplus(view, container).filter(|_| !is_overdue)
+}
+
+/// Returns the step that makes a container a predecessor without a successor.
+pub fn as_surplus(view: &View<'_>, container: &Container) -> Option<DeployStep> {
+    let service = service_of(view, container)?;
+    let mut ports = overlap::host_ports(view.placement_of(container)?);
+    Some(DeployStep::Spare {
+        stops_first: ports.next().is_some()
+            || overlap::has_unshared_data(view, &service, container),
         service,
     })
 }

@@ -10,6 +10,7 @@
 //! | `outcome` | whether a deploy has succeeded or failed |
 //! | [`own_data`] | which services stay new even then |
 //! | `abandonment` | whether its client has gone |
+//! | `starts` | when the cluster starts a container, in a rollback or after a failure |
 //! | `jobs` | what the engines have to do for each role |
 
 mod abandonment;
@@ -21,6 +22,7 @@ pub(crate) mod outcome;
 mod overlap;
 pub mod own_data;
 pub mod requests;
+pub(crate) mod starts;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -11,6 +11,7 @@ use flotilla_model::deploy::{ComposeService, DeployMember, Role};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Placement, RequestId};
 use flotilla_state::{Command, DeployStep, Participant};
+use jiff::SignedDuration;
 
 use super::{
     DeployJob, HEALTHY, Version, abandonment, awaited, is_replica, membership, observed, order_of,
@@ -29,6 +30,10 @@ pub(crate) fn decide(
 ) -> Option<Action> {
     let members = Vec::from_iter(view.cluster.undecided_with(service));
     let first = members.first()?.0.request;
+    let rollback = view
+        .cluster
+        .rollout_around(service)
+        .filter(|it| it.restores.is_some());
     let commit = |request, step| Action::Commit(Command::StepDeploy { request, step });
     let project = project_containers(view, service);
     if let Some((request, step)) = membership::change(view, progress, &project, &members) {
@@ -40,6 +45,7 @@ pub(crate) fn decide(
         (progress.is_busy)(placement.request) || (member.must_stop() && is_running)
     });
     if is_changing {
+        rollback.is_none().then_some(())?;
         return Some(commit(first, abandonment::extension(view, &members)?));
     }
     let is_growing = view.cluster.is_deploy_growing(service);
@@ -77,8 +83,18 @@ pub(crate) fn decide(
         return Some(commit(first, DeployStep::Fail { reason }));
     }
     let step = if !waiting.is_empty() {
-        early_switch(view, &ready, &waiting)
-            .or_else(|| abandonment::decide(view, progress, &project, &members))?
+        early_switch(view, &ready, &waiting).or_else(|| match rollback {
+            Some(rollback) => {
+                let seconds = rollback.timeout_seconds;
+                let timeout = SignedDuration::from_secs(seconds.into());
+                let name = &waiting[0][0].1.service.name;
+                abandonment::has_expired(view, progress, &members, timeout).then(|| {
+                    let reason = format!("service {name} is not healthy after {seconds} seconds");
+                    DeployStep::Fail { reason }
+                })
+            }
+            None => abandonment::decide(view, progress, &project, &members),
+        })?
     } else if let Some(reason) = taken_route(view, &members) {
         DeployStep::Fail { reason }
     } else if is_growing {

@@ -74,7 +74,16 @@ pub fn is_in_transition(view: &View<'_>, caller: &Caller, project: &str) -> bool
         member.awaits_swap(&placement.name) || (member.is_rolling_back() && is_recent)
     });
     all.retain(|(_, member)| member.is_undecided());
+    let is_restoring = view.cluster.rollouts().any(|(key, _)| {
+        key.name == project
+            && !key.is_stack
+            && caller.sees(key.team.as_ref())
+            && view
+                .cluster
+                .is_rollback_growing(&ComposeService::any_of(key))
+    });
     is_changing
+        || is_restoring
         || unseen_successor(view, caller, project).is_some()
         || all.first().is_some_and(|(_, member)| {
             let project = project_containers(view, &member.service);

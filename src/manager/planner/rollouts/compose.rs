@@ -1,9 +1,8 @@
-//! Plans the rollback of a Compose project. The leader then sends the requests that Compose would send for the former files.
+//! Plans the rollback of a Compose project. The leader creates its containers, which then take part in a [deploy](crate::deploys).
 //!
-//! **Invariant**: a plan follows from the containers that exist, so an interrupted rollback is continued by planning again.
+//! **Invariant**: a plan follows from the containers that exist, so a new leader can plan again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use api_compat::containers::create::{Body, Create};
 use api_compat::extensions::labels;
@@ -14,20 +13,19 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::PlannedChange;
 use flotilla_model::files::{Bind, FileMount, Storage, edit_list, paths};
 use flotilla_model::inventory::{Container, RunState};
-use flotilla_model::revision::{ProjectKey, Revision};
-use flotilla_model::{ContainerId, Placement, Team};
+use flotilla_model::revision::ProjectKey;
+use flotilla_model::{ContainerId, Team};
 use flotilla_state::Object;
 use serde_json::{Value, json};
 
-use super::{RolloutFailure, check_uploads, missing_image};
+use super::{check_uploads, missing_image};
 use crate::access;
-use crate::deploys::{self, observed, requests, services_and_jobs, was_stopped};
+use crate::deploys::{services_and_jobs, was_stopped};
 use crate::files::stored;
 use crate::revisions::compose::{Replica, SavedReplica, unobserved};
-use crate::revisions::{SavedService, SavedSpecs, differences};
+use crate::revisions::{SavedService, SavedSpecs, differences, numbered};
 use crate::scheduler::Pin;
 use crate::scheduler::successor::predecessor_in;
-use crate::trial::{PERIOD, defect};
 use crate::view::volumes::volume_holders;
 use crate::view::{OriginalImage, View, images, is_anonymous};
 
@@ -38,14 +36,12 @@ pub struct ServicePlan {
     pub change: PlannedChange,
     /// The unstarted containers of an interrupted attempt, which are removed.
     pub leftovers: Vec<ContainerId>,
-    /// The containers to create, each with the one that it replaces.
+    /// The containers to create, each with the one that it replaces and whose anonymous volumes it gets.
     pub creates: Vec<(SavedReplica, Option<ContainerId>)>,
     /// The containers that the revision lacks, which are removed.
     pub surplus: Vec<ContainerId>,
-    /// The unchanged containers that were stopped or have failed. They are started with the new ones.
+    /// The unchanged containers that are to run again.
     pub stopped: Vec<ContainerId>,
-    /// The containers that an earlier attempt has restored and started. They have yet to prove healthy.
-    pub unproven: Vec<ContainerId>,
     /// The networks that the new containers need.
     pub networks: Vec<String>,
     /// What the new containers will lack.
@@ -57,9 +53,10 @@ pub fn plan(
     view: &View<'_>,
     project: &ProjectKey,
     current: &[(Replica, SavedService)],
-    revision: &Revision,
+    number: u64,
     target: &SavedSpecs,
 ) -> Result<Vec<ServicePlan>, ApiError> {
+    let revision = numbered(project, view.cluster.revisions(project), number)?;
     if let Some(name) = unobserved(view, project) {
         return Err(ApiError::unavailable(format!(
             "container {name} is being created, or its node is unreachable: try again"
@@ -69,16 +66,15 @@ pub fn plan(
     for found in current {
         by_service.entry(&*found.0.service).or_default().push(found);
     }
-    let adds_service = target.keys().any(|name| !by_service.contains_key(&**name));
+    let is_project_stopped = !current.iter().any(|(it, _)| it.container.state.is_up());
+    let needed = BTreeSet::from_iter(target.values().flat_map(dependencies));
     let (_, jobs) = services_and_jobs(view, project);
-    let latest = view.cluster.revisions(project).last();
     let mut plans = Vec::new();
     for (name, saved) in in_start_order(target) {
         let replicas = by_service.remove(name).unwrap_or_default();
         let own = replicas.first().map(|(_, own)| own);
-        let recorded = latest.and_then(|latest| latest.services.get(name));
-        let is_recorded = recorded.is_some_and(|it| it.hash == saved.version.hash);
-        let Some(mut plan) = plan_service(name, replicas, saved, is_recorded) else {
+        let is_needed = is_project_stopped || needed.contains(name);
+        let Some(mut plan) = plan_service(name, replicas, saved, is_needed) else {
             continue;
         };
         if revision.completed.contains(name) || jobs.contains(name) {
@@ -121,20 +117,18 @@ pub fn plan(
             .collect(),
         ..ServicePlan::default()
     });
-    // A service that returns may have been renamed, and need the ports or the volumes of one that goes.
-    let at = if adds_service { 0 } else { plans.len() };
-    plans.splice(at..at, removals);
+    plans.extend(removals);
     Ok(plans)
 }
 
-/// Returns a saved create body as it has to be sent now. `mounts` has the anonymous volumes to pass on.
+/// Returns a saved create body as it has to be sent now.
 pub fn restored_body(
     view: &View<'_>,
     team: Option<&Team>,
     target: &SavedSpecs,
     saved: &[u8],
     image_id: Option<&str>,
-    mounts: &[Value],
+    replica: &SavedReplica,
 ) -> Result<Vec<u8>, ApiError> {
     // Compose names the containers whose namespaces or volumes it shares by their IDs.
     let mut text = String::from_utf8_lossy(saved).into_owned();
@@ -152,7 +146,7 @@ pub fn restored_body(
     if let Some(team) = team {
         text = access::with_current_rules(view, team, &text)?;
     }
-    let current = with_anonymous_volumes(text.as_bytes(), mounts)?;
+    let current = with_anonymous_volumes(text.as_bytes(), &replica.mounts)?;
     let mut body = Body::parse(&current)?;
     // Version 0.4 has stored values that no longer exist.
     let edits = ["Labels", labels::LOCAL_EDITS];
@@ -200,99 +194,16 @@ pub fn data_pins(
     pins
 }
 
-/// Returns true if the plans are carried out as one deploy.
-pub fn is_deployed_whole(view: &View<'_>, project: &ProjectKey) -> bool {
-    deploys::is_deployed_whole(
-        view,
-        &flotilla_model::deploy::ComposeService::any_of(project),
-    )
-}
-
-/// Returns true once no deploy is changing the project's containers on a reachable node.
-pub fn is_idle(view: &View<'_>, project: &ProjectKey) -> bool {
-    view.cluster
-        .deploys_in(&project.name)
-        .all(|(placement, member)| !member.is_undecided() && !view.is_up(placement.node))
-}
-
-/// Returns whether the containers that a plan has `started`, `age` ago, are healthy, once that is known. An exit with 0 is no failure.
-pub fn start_outcome(
-    view: &View<'_>,
-    plan: &ServicePlan,
-    started: &[ContainerId],
-    age: Duration,
-) -> Option<Result<(), RolloutFailure>> {
-    let mut is_known = true;
-    for id in started {
-        let Some(placement) = placement_of(view, *id) else {
-            // Its ID may not be committed yet.
-            if view.inventory.get(id).is_some() {
-                return None;
-            }
-            return Some(Err(overtaken(plan)));
-        };
-        let container = observed(view, placement)?;
-        let has_restarted = container.state == RunState::Running
-            && !plan.stopped.contains(id)
-            && !plan.unproven.contains(id)
-            && container.since.finished.is_some();
-        let has_failed = has_restarted || container.health() == "unhealthy" || has_error(container);
-        if let Some(defect) = defect(container).filter(|_| has_failed) {
-            return Some(Err(RolloutFailure {
-                reason: format!("{} {defect}", container.name()),
-                container: Some(container.id),
-            }));
-        }
-        is_known &=
-            container.health() == "healthy" || (container.health() != "starting" && age >= PERIOD);
-    }
-    is_known.then_some(Ok(()))
-}
-
-/// Fails if another client has replaced or removed one of the containers that a plan has `started`.
-pub fn check_still_there(
-    view: &View<'_>,
-    plan: &ServicePlan,
-    started: &[ContainerId],
-) -> Result<(), RolloutFailure> {
-    let is_there = |id: &ContainerId| {
-        let container = view.inventory.get(id);
-        placement_of(view, *id).is_some()
-            && !container.is_some_and(|it| requests::is_hidden(view.cluster, it))
-    };
-    started
-        .iter()
-        .all(is_there)
-        .then_some(())
-        .ok_or_else(|| overtaken(plan))
-}
-
-/// Returns the record of a container, or of the one that has replaced it on another node.
-fn placement_of<'a>(view: &View<'a>, id: ContainerId) -> Option<&'a Placement> {
-    let cluster = view.cluster;
-    cluster
-        .placement_of(id)
-        .or_else(|| cluster.replacement_of(id))
-        .map(|it| &**it)
-}
-
-fn overtaken(plan: &ServicePlan) -> RolloutFailure {
-    RolloutFailure::new(format!(
-        "another client has replaced or removed {}",
-        plan.change.object
-    ))
-}
-
 fn has_error(container: &Container) -> bool {
     container.exit_code().is_some_and(|code| code != 0)
 }
 
-/// `is_recorded` is true if the latest revision has the same version, so that the rollback is not responsible for its health.
+/// An unchanged container that a user has stopped stays stopped, unless its service `is_needed`.
 fn plan_service(
     name: &str,
     mut current: Vec<&(Replica, SavedService)>,
     saved: &SavedService,
-    is_recorded: bool,
+    is_needed: bool,
 ) -> Option<ServicePlan> {
     let mut plan = ServicePlan::default();
     let ids: BTreeSet<_> = current
@@ -325,26 +236,30 @@ fn plan_service(
                 if own.version.hash == saved.version.hash
                     && container.state != RunState::Created =>
             {
-                if was_stopped(container) || has_error(container) {
+                let is_stopped = was_stopped(container);
+                if (is_stopped && is_needed) || (!is_stopped && has_error(container)) {
                     plan.stopped.push(container.id);
-                } else if !is_recorded {
-                    plan.unproven.push(container.id);
                 }
             }
-            _ => plan.creates.push((
-                wanted.clone(),
-                found.map(|(replica, _)| replica.container.id),
-            )),
+            _ => {
+                let mounts = found.map_or(&wanted.mounts, |(_, own)| &own.replicas[0].mounts);
+                let replica = SavedReplica {
+                    mounts: mounts.clone(),
+                    ..wanted.clone()
+                };
+                let replaced = found.map(|(replica, _)| replica.container.id);
+                plan.creates.push((replica, replaced));
+            }
         }
     }
     // A container with another name still has the anonymous volumes.
-    plan.surplus = current
-        .iter()
-        .map(|(replica, _)| replica.container.id)
-        .collect();
-    for (_, replaced) in &mut plan.creates {
-        *replaced = replaced.or_else(|| plan.surplus.pop());
+    for (replica, replaced) in plan.creates.iter_mut().filter(|(_, it)| it.is_none()) {
+        if let Some((other, own)) = current.pop() {
+            *replaced = Some(other.container.id);
+            replica.mounts.clone_from(&own.replicas[0].mounts);
+        }
     }
+    plan.surplus = current.iter().map(|(it, _)| it.container.id).collect();
     let action = match detail {
         None => "create",
         Some(_)
@@ -356,7 +271,7 @@ fn plan_service(
         Some(_)
             if plan.creates.is_empty() && plan.surplus.is_empty() && plan.leftovers.is_empty() =>
         {
-            plan.unproven.first().map(|_| "check")?
+            return None;
         }
         Some(_) => "update",
     };
@@ -435,16 +350,17 @@ fn check_restorable(
         .collect())
 }
 
+fn dependencies(saved: &SavedService) -> Vec<String> {
+    let list = Json::parse(saved.spec.as_bytes())
+        .ok()
+        .and_then(|body| body.at(&["Labels", labels::COMPOSE_DEPENDS_ON])?.str());
+    list.unwrap_or_default()
+        .split(',')
+        .filter_map(|entry| Some(entry.split_once(':')?.0.to_owned()))
+        .collect()
+}
+
 fn in_start_order(specs: &SavedSpecs) -> Vec<(&str, &SavedService)> {
-    let dependencies = |saved: &SavedService| {
-        let list = Json::parse(saved.spec.as_bytes())
-            .ok()
-            .and_then(|body| body.at(&["Labels", labels::COMPOSE_DEPENDS_ON])?.str());
-        list.unwrap_or_default()
-            .split(',')
-            .filter_map(|entry| Some(entry.split_once(':')?.0.to_owned()))
-            .collect()
-    };
     let mut open: BTreeMap<&str, Vec<String>> = specs
         .iter()
         .map(|(name, saved)| (&**name, dependencies(saved)))

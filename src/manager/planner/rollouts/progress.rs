@@ -49,11 +49,17 @@ pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, id: RequestId) -
         return Vec::new();
     };
     let mut actions = vec![Action::Requeue(REQUEUE_DELAY)];
+    let service = ComposeService::any_of(project);
     if decide(view, project, rollout, (progress.term_age)()).is_some() {
         actions.push(Action::Conclude(id));
-    } else if !project.is_stack && view.cluster.deploys_whole_projects() {
-        let service = ComposeService::any_of(project);
-        actions.extend(deploys::outcome::decide(view, progress, &service));
+    } else if !project.is_stack && (rollout.is_complete || rollout.restores.is_none()) {
+        match deploys::outcome::decide(view, progress, &service) {
+            Some(action) => actions.push(action),
+            None if rollout.restores.is_some() => {
+                actions.extend(deploys::starts::of_rollback(view, progress, &service));
+            }
+            None => {}
+        }
     }
     actions
 }

@@ -75,6 +75,12 @@ impl Cluster {
             .is_some_and(|it| it.restores.is_none() && !it.is_complete)
     }
 
+    /// Returns true if a rollback is still creating the containers of a service's project.
+    pub fn is_rollback_growing(&self, service: &ComposeService) -> bool {
+        self.rollout_around(service)
+            .is_some_and(|it| it.restores.is_some() && !it.is_complete)
+    }
+
     /// Returns true if a service's new version stays whatever the outcome.
     pub fn is_kept(&self, service: &ComposeService) -> bool {
         self.rollout_around(service)
@@ -96,7 +102,9 @@ impl Cluster {
 /// Gives their roles to a new placement and to the one that it replaces.
 pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor) {
     if cluster.deploys_whole_projects() {
-        rollouts::grow(cluster, &new.service.project_key(), request);
+        if !new.is_restored {
+            rollouts::grow(cluster, &new.service.project_key(), request);
+        }
         outcome::settle_kept(cluster, new);
     }
     let now = cluster.now;
@@ -105,6 +113,7 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
             stops_first: new.stops_first,
             stops_late: new.stops_late,
             has_own_data: new.has_own_data,
+            is_final: new.is_final,
             stopped_dependents: new.stopped_dependents.clone(),
             ..DeployMember::new(new.service.clone(), new.replica.clone(), role, now)
         })

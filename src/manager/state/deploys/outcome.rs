@@ -23,11 +23,17 @@ pub(super) fn succeed(cluster: &mut Cluster, service: &ComposeService) {
 }
 
 /// Restores the predecessors, except those of the services that are kept.
-pub(super) fn fail(cluster: &mut Cluster, service: &ComposeService, reason: String) {
+pub(crate) fn fail(cluster: &mut Cluster, service: &ComposeService, reason: String) {
     restore_dependents(cluster, service);
     let reason = reason + &complete_kept(cluster, service, true);
     roll_back(cluster, service.clone(), reason.clone(), BTreeMap::new());
     end(cluster, service, Some(reason));
+}
+
+/// Like [`fail`], but the rollout continues.
+pub(crate) fn undo(cluster: &mut Cluster, service: &ComposeService) {
+    let reason = "the leader has changed".to_owned();
+    roll_back(cluster, service.clone(), reason, BTreeMap::new());
 }
 
 /// Like [`fail`], because a client has asked to stop this successor.
@@ -56,10 +62,18 @@ pub(super) fn settle_kept(cluster: &mut Cluster, new: &NewSuccessor) {
     }
 }
 
-/// Ends the rollout in the same command, because the next `up` may follow at once.
+/// Ends the rollout of an `up` in the same command, because the next one may follow at once. A rollback ends after its cleanup.
 fn end(cluster: &mut Cluster, service: &ComposeService, failure: Option<String>) {
-    if let Some(rollout) = cluster.rollout_around(service).cloned() {
-        rollouts::finish(cluster, &service.project_key(), &rollout, failure);
+    let project = service.project_key();
+    match cluster.rollout_around(service).cloned() {
+        Some(rollout) if rollout.restores.is_none() => {
+            rollouts::finish(cluster, &project, &rollout, failure);
+        }
+        Some(_) => rollouts::edit(cluster, &project, |rollback| {
+            rollback.is_complete = true;
+            rollback.failure = failure;
+        }),
+        None => {}
     }
 }
 
@@ -192,6 +206,11 @@ fn roll_back(
         placement.successor = None;
         rename(cluster, &mut placement, member.replica.clone());
         store(cluster, placement, DeployMember { role, ..member });
+    }
+    // No Compose command is in the middle of a rollback.
+    if (cluster.rollout_around(&failure.service)).is_some_and(|it| it.restores.is_some()) {
+        failure.is_unnoticed = false;
+        failure.protected.clear();
     }
     let failures = Arc::make_mut(&mut cluster.failed_deploys);
     if failures.len() >= MAX_FAILURES {

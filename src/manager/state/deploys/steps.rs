@@ -35,6 +35,13 @@ pub enum DeployStep {
     Yield,
     /// The successor gives up the replica's name until it gets clients, because its engine would resolve that name to it.
     Withhold,
+    /// The successor in a rollback takes the replica's name.
+    Swap,
+    /// A container that a rollback does not replace is to run again.
+    Resume {
+        /// Its service.
+        service: ComposeService,
+    },
     /// A container that the client has created before the deploy began becomes a successor.
     Add {
         /// Its service.
@@ -82,6 +89,8 @@ impl DeployStep {
             self,
             Self::Yield
                 | Self::Withhold
+                | Self::Swap
+                | Self::Resume { .. }
                 | Self::Add { .. }
                 | Self::Spare { .. }
                 | Self::Switch { .. }
@@ -130,6 +139,18 @@ pub(crate) fn step(
             store(cluster, placement, member);
         }
         (DeployStep::Extend, _) if is_undecided => store(cluster, placement, member),
+        (DeployStep::Yield, Role::Predecessor { .. }) if member.is_final => {
+            let name = member.service.name.clone();
+            rollouts::edit(cluster, &member.service.project_key(), |it| {
+                it.kept.insert(name)
+            });
+            member.role = Role::Retired { has_failed: false };
+            store(cluster, placement, member);
+        }
+        (DeployStep::Swap, Role::Successor { .. }) => {
+            rename(cluster, &mut placement, member.replica.clone());
+            store(cluster, placement, member);
+        }
         (DeployStep::Yield, Role::Predecessor { .. }) => {
             member.stops_late = false;
             store(cluster, placement, member);
@@ -203,13 +224,15 @@ fn late_member(cluster: &Cluster, placement: &Placement, step: DeployStep) -> Op
     let member = if let DeployStep::Add { service } = step {
         let running_since = None;
         member(service, Role::Successor { running_since })
+    } else if let DeployStep::Resume { service } = step {
+        member(service, Role::Restored { must_start: true })
     } else if let DeployStep::Spare {
         service,
         stops_first,
     } = step
     {
         let role = Role::Predecessor {
-            was_running: true,
+            was_running: placement.should_be_running(),
             acknowledged: Acknowledged::Create,
         };
         DeployMember {
@@ -221,7 +244,8 @@ fn late_member(cluster: &Cluster, placement: &Placement, step: DeployStep) -> Op
     } else {
         return None;
     };
-    cluster.is_deploy_growing(&member.service).then_some(member)
+    let rollout = cluster.rollout_around(&member.service)?;
+    (!rollout.is_complete).then_some(member)
 }
 
 /// Changes the number of unanswered stops. That is no progress, so a deploy whose stops keep failing times out.

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{NewService, PreDeploy, pre_deploy};
-use crate::{Change, Cluster, NewFile, Refusal, ServiceChange, files, rotation, services};
+use crate::{Change, Cluster, NewFile, Refusal, ServiceChange, deploys, files, rotation, services};
 
 /// The number of outcomes that a project keeps for the clients that wait for them.
 const MAX_OUTCOMES: usize = 4;
@@ -72,6 +72,8 @@ pub enum RolloutStep {
     Pin(ServiceId, String),
     /// Sets [`Rollout::is_complete`].
     Complete,
+    /// Undoes what a former leader has done for the rollback of a project, which then begins again.
+    Retry,
     /// Undoes the changes, for this reason.
     Revert(String),
     /// Ends it, with the reason if it has failed.
@@ -287,6 +289,14 @@ pub(crate) fn step(
         }
         (RolloutStep::Pin(service, text), Some(_)) => pin(cluster, project, service, &text),
         (RolloutStep::Complete, Some(_)) => edit(cluster, project, |it| it.is_complete = true),
+        (RolloutStep::Retry, Some(rollout)) if !rollout.is_complete => {
+            deploys::outcome::undo(cluster, &ComposeService::any_of(project));
+        }
+        (RolloutStep::Revert(reason), Some(rollout))
+            if !project.is_stack && rollout.failure.is_none() =>
+        {
+            deploys::outcome::fail(cluster, &ComposeService::any_of(project), reason);
+        }
         // A container may have joined since the decision.
         (RolloutStep::Finish(_), Some(_)) if has_undecided(cluster, project) => {}
         (RolloutStep::Revert(reason), Some(rollout)) if rollout.failure.is_none() => {
@@ -303,9 +313,26 @@ pub(crate) fn step(
     Ok(Change::Deploy)
 }
 
-/// Begins the rollout of a project for a container of Compose, or lets more containers join the one in progress.
+/// Begins the rollout of a project for a container of Compose, or lets more containers join the one in progress. It takes over from a
+/// rollback.
 pub(crate) fn grow(cluster: &mut Cluster, project: &ProjectKey, id: RequestId) {
+    let mut kept = BTreeSet::new();
+    if let Some(rollback) = cluster
+        .rollout(project)
+        .filter(|it| it.restores.is_some())
+        .cloned()
+    {
+        let mut failure = rollback.failure.clone();
+        if !rollback.is_complete || has_undecided(cluster, project) {
+            failure = Some(format!(
+                "the rollback of {project} has stopped: another client is deploying it"
+            ));
+            kept.clone_from(&rollback.kept);
+        }
+        finish(cluster, project, &rollback, failure);
+    }
     let new = Rollout {
+        kept,
         since: cluster.now,
         ..Rollout::new(id, Caller::admin(String::new()), None, 0)
     };

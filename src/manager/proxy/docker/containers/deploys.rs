@@ -10,7 +10,6 @@
 //! | start or rename of a failed successor | fails with the reason |
 
 use api_compat::protocol::error::ApiError;
-use api_compat::protocol::hidden::without_values;
 use api_compat::protocol::route::{Match, Operation};
 use flotilla_model::deploy::{DeployMember, Role};
 use flotilla_model::{Caller, ContainerId, Placement};
@@ -179,14 +178,8 @@ async fn start(
         ) {
             return outcome;
         }
-        let reason = format!(
-            "the new {} did not start: {:.2000}",
-            member.replica,
-            without_values(&error.message)
-        );
-        deploys.until_kept(&member.service).await;
         deploys
-            .step_unless_ended(request, DeployStep::Fail { reason })
+            .fail_start(request, member, &error.message)
             .await
             .map_err(from_manager)?;
     }
