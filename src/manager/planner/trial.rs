@@ -53,6 +53,11 @@ pub fn of_container(
     if defect(container).is_some() {
         return Trial::Failed;
     }
+    of_last_run(container, running_since)
+}
+
+/// Like [`of_container`], but an earlier exit is no failure.
+pub fn of_last_run(container: &Container, running_since: Option<Timestamp>) -> Trial {
     // Before its first inspect, it is unknown whether it has restarted.
     let is_running = container.state == RunState::Running && container.details.is_some();
     let since = running_since.filter(|_| is_running);

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::Command;
-use crate::projects::RolloutStep;
+use crate::projects::{HistoryStep, RolloutStep};
 use crate::protection::RepositoryStep;
 use crate::restarts::RestartStep;
 
@@ -151,6 +151,9 @@ impl Command {
         } else if matches!(
             self,
             Self::SetComposeAddress { .. }
+                | Self::StepHistory {
+                    step: HistoryStep::Evaluate(..)
+                }
                 | Self::StepRollout {
                     step: RolloutStep::Complete | RolloutStep::Retry,
                     ..

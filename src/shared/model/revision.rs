@@ -68,6 +68,9 @@ pub struct Revision {
     pub files: BTreeSet<FileId>,
     /// The Compose services that have exited for good. A rollback does not run them again.
     pub completed: BTreeSet<String>,
+    /// The services whose version has passed its trial at some time (true), or has only ever failed it (false).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub has_worked: BTreeMap<String, bool>,
 }
 
 /// The origin of a revision.
@@ -105,6 +108,14 @@ pub struct KeptLog {
     pub at: Timestamp,
     /// The encrypted lines.
     pub text: BlobId,
+}
+
+impl Revision {
+    /// Returns the services that have failed, and have never worked.
+    pub fn failed_services(&self) -> impl Iterator<Item = &String> {
+        let all = self.has_worked.iter();
+        all.filter_map(|(name, has_worked)| (!has_worked).then_some(name))
+    }
 }
 
 impl ProjectKey {

@@ -11,7 +11,9 @@ use flotilla_model::inventory::Container;
 use flotilla_model::revision::{Author, ProjectKey, Revision};
 use flotilla_model::{Caller, RequestId};
 use flotilla_planner::revisions::compose::{self, Replica, SpecParts};
-use flotilla_planner::revisions::{self, Contents, SavedService, SavedSpecs, Settled, stack};
+use flotilla_planner::revisions::{
+    self, Contents, SavedService, SavedSpecs, Settled, stack, trials,
+};
 use flotilla_planner::view::is_anonymous;
 use flotilla_runtime::clock;
 use flotilla_state::Command;
@@ -117,6 +119,9 @@ impl Periodic for Recording<'_> {
                     .map(drop)
                     .and(outcome);
             }
+        }
+        for (project, _) in projects.core.cluster().histories() {
+            outcome = projects.note_trials(project).await.and(outcome);
         }
         outcome
     }
@@ -263,6 +268,20 @@ impl Projects {
         self.set_completed(project, latest, services).await
     }
 
+    /// Records which services of the latest revision have worked.
+    async fn note_trials(&self, project: &ProjectKey) -> Result<(), Error> {
+        let step = self.core.view(|view| {
+            let latest = view.cluster.revisions(project).last()?;
+            let results = trials::new_results(view, project, latest);
+            (!results.is_empty())
+                .then(|| HistoryStep::Evaluate(project.clone(), latest.number, results))
+        });
+        if let Some(step) = step {
+            self.core.commit(Command::StepHistory { step }).await?;
+        }
+        Ok(())
+    }
+
     async fn set_completed(
         &self,
         project: &ProjectKey,
@@ -330,6 +349,7 @@ impl Projects {
             } else if let Some(latest) = latest.filter(|_| !project.is_stack) {
                 self.note_completed(project, latest).await?;
             }
+            self.note_trials(project).await?;
             let mut all = self.unrecorded.lock();
             if all.get(project) == noted.as_ref() {
                 all.remove(project);

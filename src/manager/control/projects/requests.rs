@@ -6,7 +6,7 @@ use api_compat::swarm::file_spec::{FileSpec, Kind};
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{PlannedChange, RolloutPlan};
 use flotilla_model::revision::ProjectKey;
-use flotilla_planner::revisions::{self, SavedSpecs};
+use flotilla_planner::revisions::{self, SavedSpecs, targets};
 use flotilla_planner::rollouts::capacity;
 use flotilla_planner::rollouts::compose::{self, ServicePlan};
 use flotilla_planner::rollouts::stack::Target;
@@ -95,10 +95,10 @@ impl Projects {
             }
             let number = match rollout.restores {
                 Some(number) => number,
-                None => revisions::default_target(&cluster, project, is_recorded).map_err(Error::Rejected)?,
+                None => targets::default(&cluster, project, is_recorded).map_err(Error::Rejected)?,
             };
             let revision = revisions::numbered(project, cluster.revisions(project), number).map_err(Error::Rejected)?;
-            let is_undone = rollout.restores.is_none() && is_recorded && revisions::has_failed_deploy(&cluster, project);
+            let is_undone = rollout.restores.is_none() && is_recorded && targets::has_failed_deploy(&cluster, project) && cluster.revisions(project).last() == Some(revision);
             if !cluster.is_deployed(project) {
                 return Err(Error::Conflict(format!(
                     "{project} was removed: deploy it again"
@@ -128,6 +128,8 @@ impl Projects {
                     project.name
                 )
             }));
+            let failed = revision.failed_services();
+            plan.warnings.extend(failed.map(|it| format!("{it} has never worked in revision {number}")));
             for service in of_containers {
                 plan.changes.push(service.change);
                 plan.warnings.extend(service.warnings);
@@ -145,7 +147,12 @@ impl Projects {
         let cluster = self.core.cluster();
         let revisions = cluster.revisions(project);
         let revision = revisions::numbered(project, revisions, number).map_err(Error::Rejected)?;
-        self.specs_of(revision).await
+        let mut specs = self.specs_of(revision).await?;
+        let scaled = targets::scaled_since(revisions, number);
+        if let Some(latest) = revisions.last().filter(|_| !scaled.is_empty()) {
+            targets::keep_scale(&mut specs, &self.specs_of(latest).await?, &scaled);
+        }
+        Ok(specs)
     }
 
     /// Returns the specs of a Compose project's rollback to a revision, and its changes.

@@ -77,14 +77,16 @@ impl Replica {
     }
 }
 
-/// Returns the services that a rollback to the revision of these containers would not run. `known` has those that were found
+/// Returns the services that a rollback to the revision of these containers would not run: jobs, and those that were never started. `known` has those that were found
 /// earlier, when the cause of their exit may have been clearer.
 pub fn completed(
     view: &View<'_>,
     replicas: &[Replica],
     known: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let mut names = services_where(replicas, |replica| replica.final_exit(view) == Some(0));
+    let mut names = services_where(replicas, |replica| {
+        replica.final_exit(view) == Some(0) || replica.container.state == RunState::Created
+    });
     let stopped = services_where(replicas, |replica| !replica.container.state.is_up());
     names.extend(known.intersection(&stopped).cloned());
     names

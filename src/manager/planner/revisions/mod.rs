@@ -6,6 +6,8 @@ pub mod compose;
 pub mod differences;
 pub mod logs;
 pub mod stack;
+pub mod targets;
+pub mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +15,6 @@ use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::revision::{Author, ProjectKey, Revision, ServiceVersion};
 use flotilla_model::{BlobId, Caller, Digest, FileId};
-use flotilla_state::Cluster;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -172,6 +173,7 @@ pub fn revision(
             .map(|(name, saved)| (name.clone(), saved.version.clone()))
             .collect(),
         completed: contents.completed.clone(),
+        has_worked: BTreeMap::new(),
         source: settled.source,
         specs: blob,
         images: specs
@@ -202,42 +204,4 @@ pub fn numbered<'a>(
             project.name
         ))
     })
-}
-
-/// Returns the number of the revision that a rollback restores unless its client names one. `is_recorded` is true if the project is
-/// as its latest revision describes it.
-pub fn default_target(
-    cluster: &Cluster,
-    project: &ProjectKey,
-    is_recorded: bool,
-) -> Result<u64, ApiError> {
-    let revisions = cluster.revisions(project);
-    let target = match cluster.failed_rollback(project) {
-        Some(failed) if !is_recorded => Some(failed.target),
-        _ if !is_recorded || has_failed_deploy(cluster, project) => {
-            revisions.last().map(|it| it.number)
-        }
-        _ => previous_release(revisions),
-    };
-    target.ok_or_else(|| ApiError::conflict(format!("{project} has no earlier revision")))
-}
-
-/// Returns true if a deploy was rolled back after the latest revision, which is therefore the release before the bad one.
-pub fn has_failed_deploy(cluster: &Cluster, project: &ProjectKey) -> bool {
-    let latest = cluster.revisions(project).last();
-    latest.is_some_and(|latest| cluster.failed_deploy(project) > Some(latest.at))
-}
-
-/// Returns the revision before the last one that has changed more than numbers of replicas, or else the previous one.
-fn previous_release(revisions: &[Revision]) -> Option<u64> {
-    let is_release = |revision: &Revision| {
-        revision.author.restored.is_some()
-            || !revision
-                .changes
-                .values()
-                .all(|it| differences::is_scaling(it))
-    };
-    let pairs = || revisions.array_windows().rev();
-    let [before, _] = pairs().find(|[_, it]| is_release(it)).or(pairs().next())?;
-    Some(before.number)
 }

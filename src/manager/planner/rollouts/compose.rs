@@ -24,8 +24,8 @@ use crate::deploys::{services_and_jobs, was_stopped};
 use crate::files::stored;
 use crate::revisions::compose::{Replica, SavedReplica, unobserved};
 use crate::revisions::{SavedService, SavedSpecs, differences, numbered};
-use crate::scheduler::Pin;
 use crate::scheduler::successor::predecessor_in;
+use crate::scheduler::{Pin, REPLICA_NUMBER};
 use crate::view::volumes::volume_holders;
 use crate::view::{OriginalImage, View, images, is_anonymous};
 
@@ -143,6 +143,10 @@ pub fn restored_body(
             });
         }
     }
+    // A replica that the revision lacks is made from its first one.
+    if replica.ids.is_empty() {
+        text = renumbered(&text, &replica.name)?;
+    }
     if let Some(team) = team {
         text = access::with_current_rules(view, team, &text)?;
     }
@@ -192,6 +196,17 @@ pub fn data_pins(
         });
     }
     pins
+}
+
+/// Returns the create body of a replica as that of the one with this name.
+fn renumbered(body: &str, name: &str) -> Result<String, ApiError> {
+    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
+    let wanted = Body::parse(body.as_bytes())?.read()?;
+    let former = wanted.label(REPLICA_NUMBER).unwrap_or_default();
+    let text = body.replace(&format!("\"{stem}{former}\""), &format!("\"{name}\""));
+    let mut body = Body::parse(text.as_bytes())?;
+    body.add_labels(&[(REPLICA_NUMBER, &name[stem.len()..])]);
+    Ok(String::from_utf8_lossy(&body.finish()).into_owned())
 }
 
 fn has_error(container: &Container) -> bool {

@@ -74,6 +74,7 @@ pub use ports::host::{Number, Random, adopted_ports, exposed_claim, retained_por
 pub use ports::ingress::{shared_ingress_ports, substitute_held_ports};
 pub use ports::routed::adopted_ingress;
 pub(crate) use ports::routed::{ingress_of, node_claims};
+pub(crate) use project_members::REPLICA_NUMBER;
 pub use pull_targets::{PullTo, Receiver, receivers};
 pub use queue::{Admission, Demand, Queue, Ticket, wait_limit};
 pub use rebalance::nodes_to_relieve;

@@ -22,7 +22,7 @@ use super::{Scheduler, is_engine_socket};
 use crate::view::View;
 
 /// The label with which Compose numbers the replicas of a service. Unlike the project's label, images do not pass it on.
-pub(super) const REPLICA_NUMBER: &str = "com.docker.compose.container-number";
+pub(crate) const REPLICA_NUMBER: &str = "com.docker.compose.container-number";
 
 /// How a replica of a Compose service relates to its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: every blob that a step carries is either recorded or released.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::TeamName;
@@ -27,6 +27,8 @@ pub enum HistoryStep {
     Record(ProjectKey, Box<Revision>),
     /// Sets the completed services of the revision with this number.
     Complete(ProjectKey, u64, BTreeSet<String>),
+    /// Adds to [`Revision::has_worked`] of the revision with this number.
+    Evaluate(ProjectKey, u64, BTreeMap<String, bool>),
     /// Records that a client pushes this version of its files into a volume.
     Push(String, Version),
     /// Keeps a log.
@@ -126,13 +128,12 @@ pub(crate) fn step(cluster: &mut Cluster, step: HistoryStep) -> Result<Change, R
             trim(cluster, &project, limit);
         }
         HistoryStep::Complete(project, number, services) => {
-            if let Some(at) = cluster
-                .revisions(&project)
-                .iter()
-                .position(|revision| revision.number == number)
-            {
-                cluster.projects_mut().history_mut(&project).revisions[at].completed = services;
-            }
+            edit(cluster, &project, number, |it| it.completed = services);
+        }
+        HistoryStep::Evaluate(project, number, results) => {
+            edit(cluster, &project, number, |it| {
+                it.has_worked.extend(results)
+            });
         }
         HistoryStep::Push(volume, version) => super::pushes::record(cluster, volume, version),
         HistoryStep::KeepLog(log) => keep_log(cluster, *log),
@@ -181,6 +182,21 @@ fn record(cluster: &mut Cluster, project: &ProjectKey, revision: Revision) -> Re
     history.revisions.push(revision);
     history.failed_rollback = None;
     Ok(())
+}
+
+fn edit(
+    cluster: &mut Cluster,
+    project: &ProjectKey,
+    number: u64,
+    change: impl FnOnce(&mut Revision),
+) {
+    if let Some(at) = cluster
+        .revisions(project)
+        .iter()
+        .position(|it| it.number == number)
+    {
+        change(&mut cluster.projects_mut().history_mut(project).revisions[at]);
+    }
 }
 
 fn trim(cluster: &mut Cluster, project: &ProjectKey, limit: usize) {

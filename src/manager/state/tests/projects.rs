@@ -80,6 +80,7 @@ fn finish(number: u8) -> Command {
 fn record(number: u64, specs: u8) -> Command {
     let revision = Revision {
         completed: Default::default(),
+        has_worked: BTreeMap::new(),
         number,
         at: second(0),
         author: Author::default(),

@@ -25,6 +25,9 @@ pub struct ProjectRevision {
     pub restores: Option<u64>,
     /// What has changed, by service.
     pub changes: BTreeMap<String, String>,
+    /// The services that have failed in this revision, and have never worked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<String>,
 }
 
 /// A container that a deploy has replaced, and whose log can be read.
@@ -144,6 +147,11 @@ impl ProjectRevision {
         rollback
             .into_iter()
             .chain(changes)
+            .chain(
+                self.failed
+                    .iter()
+                    .map(|service| format!("{service} has failed")),
+            )
             .collect::<Vec<_>>()
             .join("; ")
     }
@@ -157,6 +165,7 @@ impl From<&crate::revision::Revision> for ProjectRevision {
             created_by: revision.author.identity.clone(),
             restores: revision.author.restored,
             changes: revision.changes.clone(),
+            failed: revision.failed_services().cloned().collect(),
         }
     }
 }
