@@ -67,6 +67,9 @@ pub struct DeployMember {
     /// True if the successor needs a port that the predecessor keeps even while it is stopped. That one is removed instead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
+    /// True if a rollback has created the successor. The cluster then starts it, even if an `up` takes the deploy over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
     /// True for a predecessor that the client has removed without a successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_surplus: bool,
@@ -149,7 +152,7 @@ pub struct NewSuccessor {
     /// See [`DeployMember::is_final`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_final: bool,
-    /// True if a rollback creates it.
+    /// See [`DeployMember::is_restored`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restored: bool,
 }
@@ -186,6 +189,7 @@ impl DeployMember {
             stops_late: false,
             has_own_data: false,
             is_final: false,
+            is_restored: false,
             is_surplus: false,
             is_switched: false,
             stopped_dependents: Vec::new(),

@@ -40,7 +40,7 @@ impl Deploys {
                 return Ok(());
             };
             // Mark first: later decisions see the mark, and the state read below includes all earlier ones.
-            let _busy = term.busy_with(request);
+            let busy = term.busy_with(request);
             let cluster = term.log.expected();
             let Some(placement) = cluster.placement_of(id) else {
                 return Ok(());
@@ -72,6 +72,8 @@ impl Deploys {
                         Err(JobError::Container { source, .. })
                             if matches!(*source, Error::Conflict(_)) =>
                         {
+                            // The reconciler may have to keep a service first.
+                            drop(busy);
                             Ok(self
                                 .fail_start(request, member, &source.to_string())
                                 .await?)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flotilla_model::deploy::ComposeService;
 use flotilla_model::revision::{Author, ProjectKey};
 use flotilla_model::{RequestId, ServiceId};
+use flotilla_planner::deploys::requests;
 use flotilla_planner::rollouts::progress::{self, Verdict};
 use flotilla_planner::rollouts::{RolloutFailure, images};
 use flotilla_runtime::clock;
@@ -78,9 +79,16 @@ impl Projects {
                 let service = ComposeService::any_of(project);
                 self.deploys.until_cleaned_up(&service).await;
                 self.deploys.until_renamed(&service).await;
-                let failure = (rollout.failure.as_ref())
+                let undone = (rollout.failure.as_ref())
                     .map(|reason| format!("the rollback of {project} was undone: {reason}"));
+                let unstarted = self.core.view(|view| requests::unstarted(view, &service));
+                let failure =
+                    undone.or(unstarted.map(|name| format!("{name} has not started again")));
                 return self.finish(project, rollout, failure).await;
+            }
+            Verdict::Failed(failure) if !project.is_stack => {
+                let failure = format!("the rollback of {project} has stopped: {}", failure.reason);
+                return self.finish(project, rollout, Some(failure)).await;
             }
             Verdict::Succeeded => {
                 let failure = rollout

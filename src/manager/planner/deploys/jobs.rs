@@ -191,11 +191,14 @@ pub(crate) fn waits_for_successor(view: &View<'_>, placement: &Placement) -> boo
 }
 
 /// Returns true while a container of the new version exists that is of the same service, or on the same node, where it may have
-/// the same data or ports.
+/// the same data or ports. The unstarted container of a kept service waits for its predecessor in the same way.
 fn has_failed_successor(view: &View<'_>, placement: &Placement, member: &DeployMember) -> bool {
     view.cluster.deploy_of(&member.service).any(|(new, other)| {
-        other.role == Role::Retired { has_failed: true }
-            && (other.service == member.service || new.node == placement.node)
+        let is_own = other.service == member.service;
+        match other.role {
+            Role::Retired { has_failed: true } => is_own || new.node == placement.node,
+            role => matches!(role, Role::Retired { .. }) && is_own && other.stops_first,
+        }
     })
 }
 

@@ -40,13 +40,24 @@ pub(crate) fn decide(
         return Some(commit(request, step));
     }
     // A request that is on its way to an engine could undo a rollback.
-    let is_changing = members.iter().any(|(placement, member)| {
-        let is_running = observed(view, placement).is_some_and(|container| container.state.is_up());
-        (progress.is_busy)(placement.request) || (member.must_stop() && is_running)
+    let is_busy = members.iter().any(|(it, _)| (progress.is_busy)(it.request));
+    let stopping = members.iter().find(|(placement, member)| {
+        member.must_stop() && observed(view, placement).is_some_and(|it| it.state.is_up())
     });
-    if is_changing {
-        rollback.is_none().then_some(())?;
-        return Some(commit(first, abandonment::extension(view, &members)?));
+    // No client waits for a rollback, so it has a timeout of its own.
+    let timed_out = |problem: String| {
+        let seconds = rollback?.timeout_seconds;
+        let timeout = SignedDuration::from_secs(seconds.into());
+        let reason = format!("{problem} after {seconds} seconds");
+        (!is_busy && abandonment::has_expired(view, progress, &members, timeout))
+            .then_some(DeployStep::Fail { reason })
+    };
+    if is_busy || stopping.is_some() {
+        let step = match rollback {
+            Some(_) => timed_out(format!("{} has not stopped", stopping?.1.replica)),
+            None => abandonment::extension(view, &members),
+        };
+        return Some(commit(first, step?));
     }
     let is_growing = view.cluster.is_deploy_growing(service);
     let finish = || match missed_replica(view, &project, &members) {
@@ -84,15 +95,10 @@ pub(crate) fn decide(
     }
     let step = if !waiting.is_empty() {
         early_switch(view, &ready, &waiting).or_else(|| match rollback {
-            Some(rollback) => {
-                let seconds = rollback.timeout_seconds;
-                let timeout = SignedDuration::from_secs(seconds.into());
-                let name = &waiting[0][0].1.service.name;
-                abandonment::has_expired(view, progress, &members, timeout).then(|| {
-                    let reason = format!("service {name} is not healthy after {seconds} seconds");
-                    DeployStep::Fail { reason }
-                })
-            }
+            Some(_) => timed_out(format!(
+                "service {} is not healthy",
+                waiting[0][0].1.service.name
+            )),
             None => abandonment::decide(view, progress, &project, &members),
         })?
     } else if let Some(reason) = taken_route(view, &members) {

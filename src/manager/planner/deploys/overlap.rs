@@ -43,7 +43,7 @@ pub fn must_stop_for<'a>(view: &View<'a>, container: &Container) -> Vec<Particip
         let other = placement.container.and_then(|id| view.inventory.get(&id));
         let has_port = |number| host_ports(own).any(|it| it == number);
         container.state == RunState::Created
-            && (other.is_some_and(|other| !data.is_disjoint(&data_of(view, other)))
+            && (other.is_some_and(|it| !data.is_empty() && !data.is_disjoint(&data_of(view, it)))
                 || (placement.node == own.node && host_ports(placement).any(has_port)))
     };
     let members = view.cluster.undecided_with(&service);

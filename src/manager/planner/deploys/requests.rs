@@ -1,6 +1,6 @@
 //! Decides what a client's request means while its container takes part in a deploy.
 
-use flotilla_model::deploy::{ComposeService, FailedDeploy};
+use flotilla_model::deploy::{ComposeService, FailedDeploy, Role};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::revision::ProjectKey;
 use flotilla_model::{Caller, ContainerId, Placement, RequestId, Resources};
@@ -197,8 +197,10 @@ pub fn is_renaming(view: &View<'_>, service: &ComposeService) -> bool {
 pub fn is_start_pending(view: &View<'_>, service: &ComposeService, started: RequestId) -> bool {
     let members = Vec::from_iter(view.cluster.undecided_with(service));
     let unstarted = members.iter().filter_map(|(placement, member)| {
-        let is_next =
-            placement.request != started && member.is_successor() && !member.is_on_trial();
+        let is_next = placement.request != started
+            && member.is_successor()
+            && !member.is_on_trial()
+            && !member.is_restored;
         let container = observed(view, placement).filter(|it| it.state == RunState::Created);
         Some((member, container.filter(|_| is_next)?))
     });
@@ -270,4 +272,14 @@ pub fn is_replacing(view: &View<'_>, service: &ComposeService) -> bool {
 pub fn is_cleaning_up(view: &View<'_>, service: &ComposeService) -> bool {
     let mut members = view.cluster.deploy_of(service);
     members.any(|(placement, member)| !member.is_undecided() && view.is_up(placement.node))
+}
+
+/// Returns a container of a project that the cluster has yet to start again.
+pub fn unstarted(view: &View<'_>, service: &ComposeService) -> Option<String> {
+    let mut members = view.cluster.deploy_of(service);
+    let (_, member) = members.find(|(placement, member)| {
+        member.role == Role::Restored { must_start: true }
+            && observed(view, placement).is_none_or(|it| !it.state.is_up())
+    })?;
+    Some(member.replica.clone())
 }

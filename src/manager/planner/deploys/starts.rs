@@ -11,10 +11,12 @@ use flotilla_state::{DeployStep, Participant};
 use jiff::SignedDuration;
 
 use super::jobs::{commit, run};
+use super::outcome::evaluate;
 use super::{
     DeployJob, HEALTHY, depends_on, must_stop_for, observed, project_containers, requests,
 };
 use crate::reconcile::{Action, Progress};
+use crate::trial::Trial;
 use crate::view::View;
 
 /// How long a container waits for a restored one that does not start.
@@ -26,9 +28,16 @@ pub(crate) fn of_rollback(
     progress: &Progress<'_>,
     service: &ComposeService,
 ) -> Vec<Action> {
-    let project = project_containers(view, service);
+    let members = Vec::from_iter(view.cluster.undecided_with(service));
     let mut actions = Vec::new();
-    for (placement, member) in view.cluster.undecided_with(service) {
+    if members
+        .iter()
+        .any(|it| evaluate(view, it) == Some(Trial::Failed))
+    {
+        return actions;
+    }
+    let project = project_containers(view, service);
+    for (placement, member) in members.into_iter().filter(|(_, it)| it.is_restored) {
         let Some(container) = observed(view, placement).filter(|it| {
             member.is_successor()
                 && it.state == RunState::Created

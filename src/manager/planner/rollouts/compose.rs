@@ -67,6 +67,14 @@ pub fn plan(
         by_service.entry(&*found.0.service).or_default().push(found);
     }
     let is_project_stopped = !current.iter().any(|(it, _)| it.container.state.is_up());
+    let removed = current
+        .iter()
+        .filter(|(it, _)| !target.contains_key(&it.service));
+    let freed = BTreeSet::from_iter(
+        removed
+            .flat_map(|(it, _)| &it.container.volumes)
+            .map(|it| &**it),
+    );
     let needed = BTreeSet::from_iter(target.values().flat_map(dependencies));
     let (_, jobs) = services_and_jobs(view, project);
     let mut plans = Vec::new();
@@ -74,7 +82,7 @@ pub fn plan(
         let replicas = by_service.remove(name).unwrap_or_default();
         let own = replicas.first().map(|(_, own)| own);
         let is_needed = is_project_stopped || needed.contains(name);
-        let Some(mut plan) = plan_service(name, replicas, saved, is_needed) else {
+        let Some(mut plan) = plan_service(name, replicas, saved, is_needed, &freed) else {
             continue;
         };
         if revision.completed.contains(name) || jobs.contains(name) {
@@ -203,7 +211,10 @@ fn renumbered(body: &str, name: &str) -> Result<String, ApiError> {
     let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
     let wanted = Body::parse(body.as_bytes())?.read()?;
     let former = wanted.label(REPLICA_NUMBER).unwrap_or_default();
-    let text = body.replace(&format!("\"{stem}{former}\""), &format!("\"{name}\""));
+    let mut text = body.replace(&format!("\"{stem}{former}\""), &format!("\"{name}\""));
+    for volume in wanted.volumes.iter().filter(|it| is_anonymous(&it.name)) {
+        text = text.replace(&*volume.name, "");
+    }
     let mut body = Body::parse(text.as_bytes())?;
     body.add_labels(&[(REPLICA_NUMBER, &name[stem.len()..])]);
     Ok(String::from_utf8_lossy(&body.finish()).into_owned())
@@ -213,12 +224,14 @@ fn has_error(container: &Container) -> bool {
     container.exit_code().is_some_and(|code| code != 0)
 }
 
-/// An unchanged container that a user has stopped stays stopped, unless its service `is_needed`.
+/// An unchanged container that a user has stopped stays stopped, unless its service `is_needed`. One that is to run again is
+/// replaced if it mounts a volume that is `freed` by a removed service, because only a successor waits until that has stopped.
 fn plan_service(
     name: &str,
     mut current: Vec<&(Replica, SavedService)>,
     saved: &SavedService,
     is_needed: bool,
+    freed: &BTreeSet<&str>,
 ) -> Option<ServicePlan> {
     let mut plan = ServicePlan::default();
     let ids: BTreeSet<_> = current
@@ -245,16 +258,19 @@ fn plan_service(
         let found = current
             .extract_if(.., |(replica, _)| replica.placement.name == wanted.name)
             .next();
+        let must_start = |container: &Container| match was_stopped(container) {
+            true => is_needed,
+            false => has_error(container),
+        };
         match found {
             // An unstarted one may lack the files that are copied into it.
             Some((Replica { container, .. }, own))
                 if own.version.hash == saved.version.hash
-                    && container.state != RunState::Created =>
+                    && container.state != RunState::Created
+                    && !(must_start(container) && freed.iter().any(|it| container.mounts(it))) =>
             {
-                let is_stopped = was_stopped(container);
-                if (is_stopped && is_needed) || (!is_stopped && has_error(container)) {
-                    plan.stopped.push(container.id);
-                }
+                plan.stopped
+                    .extend(must_start(container).then_some(container.id));
             }
             _ => {
                 let mounts = found.map_or(&wanted.mounts, |(_, own)| &own.replicas[0].mounts);

@@ -20,7 +20,9 @@ use crate::trial::{self, PERIOD};
 use crate::view::{View, services};
 
 /// The interval at which a rollout is reconciled, because it depends on the time.
-pub const REQUEUE_DELAY: Duration = Duration::from_millis(250);
+const REQUEUE_DELAY: Duration = Duration::from_millis(250);
+/// How long the rollback of a project waits until no manager of 0.4.0 is left. Those cannot apply its steps.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The outcome of a rollout, or of its reversal.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,10 +57,7 @@ pub(crate) fn actions(view: &View<'_>, progress: &Progress<'_>, id: RequestId) -
     } else if !project.is_stack && (rollout.is_complete || rollout.restores.is_none()) {
         match deploys::outcome::decide(view, progress, &service) {
             Some(action) => actions.push(action),
-            None if rollout.restores.is_some() => {
-                actions.extend(deploys::starts::of_rollback(view, progress, &service));
-            }
-            None => {}
+            None => actions.extend(deploys::starts::of_rollback(view, progress, &service)),
         }
     }
     actions
@@ -71,6 +70,12 @@ pub fn decide(
     rollout: &Rollout,
     term_age: Duration,
 ) -> Option<Verdict> {
+    if !project.is_stack && !view.cluster.deploys_whole_projects() {
+        let reason =
+            "a manager of the previous release has begun it: finish the upgrade, and try again";
+        return (term_age > UPGRADE_TIMEOUT)
+            .then(|| Verdict::Failed(RolloutFailure::new(reason.to_owned())));
+    }
     if !project.is_stack {
         let service = ComposeService::any_of(project);
         let has_ended = view.cluster.undecided_with(&service).next().is_none()

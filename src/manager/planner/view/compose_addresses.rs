@@ -59,14 +59,7 @@ pub(super) fn in_network(view: &View<'_>, id: NetworkId) -> Vec<VirtualAddress> 
     let services = by_service(running);
     let describe = |(service, address): (&String, &_)| {
         let replicas = services.get(service).map_or(&[][..], Vec::as_slice);
-        let mut names = BTreeSet::from_iter(replicas.iter().flat_map(|it| {
-            let mut aliases = overlay::aliases(view, it, id);
-            // Compose makes each container's own name an alias too.
-            let own = deploys::replica_name(view, it);
-            let service = it.label(labels::COMPOSE_SERVICE);
-            aliases.retain(|alias| *alias != own || service.as_ref() == Some(alias));
-            aliases
-        }));
+        let mut names = shared_aliases(view, id, replicas);
         // An alias that other containers have too resolves to all of them.
         names.retain(|alias| users[alias].len() == 1);
         let best = replicas.iter().map(|it| rank(view, it)).min();
@@ -81,6 +74,24 @@ pub(super) fn in_network(view: &View<'_>, id: NetworkId) -> Vec<VirtualAddress> 
         }
     };
     assigned.iter().map(describe).collect()
+}
+
+/// Returns the aliases that all replicas of some version have.
+fn shared_aliases(view: &View<'_>, id: NetworkId, replicas: &[Arc<Container>]) -> BTreeSet<String> {
+    let mut by_version = BTreeMap::new();
+    for container in replicas {
+        let mut own = BTreeSet::from_iter(overlay::aliases(view, container, id));
+        // Compose makes each container's name an alias too.
+        let name = deploys::replica_name(view, container);
+        if container.label(labels::COMPOSE_SERVICE).as_ref() != Some(&name) {
+            own.remove(&name);
+        }
+        by_version
+            .entry(container.label(labels::COMPOSE_CONFIG))
+            .and_modify(|shared: &mut BTreeSet<_>| shared.retain(|it| own.contains(it)))
+            .or_insert(own);
+    }
+    by_version.into_values().flatten().collect()
 }
 
 /// Sorts the containers that get connections first. The others get them only if there is none of those: on one engine, an

@@ -114,6 +114,7 @@ pub(super) fn join(cluster: &mut Cluster, request: RequestId, new: &NewSuccessor
             stops_late: new.stops_late,
             has_own_data: new.has_own_data,
             is_final: new.is_final,
+            is_restored: new.is_restored,
             stopped_dependents: new.stopped_dependents.clone(),
             ..DeployMember::new(new.service.clone(), new.replica.clone(), role, now)
         })
@@ -185,7 +186,10 @@ fn undecided(cluster: &Cluster, service: &ComposeService) -> Vec<(Placement, Dep
 
 /// Gives a successor the replica's name back.
 fn end_trial_name(cluster: &Cluster, placement: &mut Placement, member: &DeployMember) {
-    if member.is_successor() && replica_of(&placement.name) == Some(&member.replica) {
+    if cluster.deploys_whole_projects()
+        && member.is_successor()
+        && replica_of(&placement.name) == Some(&member.replica)
+    {
         rename(cluster, placement, member.replica.clone());
     }
 }

@@ -104,7 +104,7 @@ fn complete_kept(cluster: &mut Cluster, service: &ComposeService, starts: bool) 
 }
 
 /// Makes the successors ordinary containers, and retires the others.
-fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMember)>) {
+pub(super) fn complete(cluster: &mut Cluster, members: Vec<(Placement, DeployMember)>) {
     for (mut placement, member) in members {
         if member.is_successor() {
             end_trial_name(cluster, &mut placement, &member);

@@ -190,6 +190,12 @@ pub(crate) fn step(
             if successors != successors_in(&own) {
                 return Err(stale);
             }
+            // Their engine could start them again, after a reboot.
+            let mut stopped = undecided(cluster, &member.service);
+            stopped.retain(|(_, it)| {
+                services.contains(&it.service.name) && it.must_stop() && it.is_hidden()
+            });
+            outcome::complete(cluster, stopped);
             let project = member.service.project_key();
             rollouts::edit(cluster, &project, |it| it.kept.extend(services));
         }

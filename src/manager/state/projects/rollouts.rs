@@ -293,7 +293,9 @@ pub(crate) fn step(
             deploys::outcome::undo(cluster, &ComposeService::any_of(project));
         }
         (RolloutStep::Revert(reason), Some(rollout))
-            if !project.is_stack && rollout.failure.is_none() =>
+            if !project.is_stack
+                && cluster.deploys_whole_projects()
+                && rollout.failure.is_none() =>
         {
             deploys::outcome::fail(cluster, &ComposeService::any_of(project), reason);
         }
