@@ -207,8 +207,15 @@ impl Cluster {
                         .ingress(key.0, key.1)
                         .is_some_and(|(_, existing)| existing.is_routed)
             };
+            // A stack's rollout may pass a port on. If it fails, it takes that port away first.
+            let gives_way = |holder: &Service| {
+                self.feature_level() >= PROJECT_DEPLOYS
+                    && holder.spec.ingress(key.0, key.1).is_none()
+                    && holder.team.as_ref() == team
+                    && self.rollout_of(holder.id).is_some()
+            };
             let mut holders = self.services_at(key.0, key.1).filter(other);
-            if let Some(holder) = holders.find(|holder| !shares(holder)) {
+            if let Some(holder) = holders.find(|holder| !shares(holder) && !gives_way(holder)) {
                 return Err(Refusal::IngressTaken {
                     port: port.published,
                     name: holder.name.clone(),

@@ -57,10 +57,12 @@ struct Site {
     routing: ingress::Service,
 }
 
-/// Orders the groups that have the same route or port during a deploy. The first gets the clients.
+/// Orders the services and groups that have the same route or port during a deploy. The first gets the clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     Serving,
+    /// A service that gives the port up, and whose old tasks still serve.
+    Former,
     /// Its containers are on trial, so clients can wait for them.
     Coming,
     Leaving,
@@ -108,14 +110,22 @@ fn service_site(
     let ready_by =
         connections::startup_deadline(cluster, service.id).or(wakes.then_some(Timestamp::MAX));
     let has_https_port = service.spec.ingress(Protocol::Tcp, HTTPS).is_some();
+    let backends = backends(cluster, tasks, id, is_encrypted(cluster, service));
+    let is_ready = backends.iter().any(|it| it.accepts && it.is_healthy);
+    let standing = match service.spec.ingress(protocol_of(id), id.number) {
+        Some(port) if is_ready || port.is_routed => Standing::Serving,
+        Some(_) => Standing::Coming,
+        None if is_ready => Standing::Former,
+        None => Standing::Leaving,
+    };
     Some(Site {
-        standing: Standing::Serving,
+        standing,
         created: service.created_at,
         listen: spec.listen,
         routing: ingress::Service {
             id: service.id.to_string(),
             http: http(id, spec, service.team.as_ref(), has_https_port),
-            backends: backends(cluster, tasks, id, is_encrypted(cluster, service)),
+            backends,
             ready_by: ready_by.map(Timestamp::as_second),
             wakes,
         },
