@@ -16,7 +16,7 @@ pub(super) fn cases() -> Vec<Case> {
     vec![
         case("a_revision_gives_way_to_another_deploy", overtaken),
         case("a_revision_that_does_not_run_can_be_tried_again", broken),
-        case("a_repeated_rollback_still_waits_for_health", unhealthy),
+        case("a_failed_rollback_changes_nothing", unhealthy),
         case("a_rollback_notices_a_deploy_behind_it", overtaken_behind),
     ]
 }
@@ -94,37 +94,41 @@ services:
     cluster.assert_output("logs shop-web-1", "v1")
 }
 
-/// The only service was renamed, so the failed rollback leaves no container of the latest revision.
+/// No service starts first, and the only one was renamed. The former one needs a file that is gone.
 fn unhealthy(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let project = Project::new(&cluster, "shop", "")?;
+    let change = |command: &str| {
+        cluster.ok(&format!(
+            "run --rm -v shop_data:/data busybox {command} /data/well"
+        ))
+    };
     for name in ["web", "app"] {
-        let check = "healthcheck: {test: 'test -e /well', interval: 1s, retries: 1}";
+        let keys = "volumes: ['data:/data:ro'], healthcheck: {test: 'test -e /data/well', interval: 1s, retries: 1}";
         project.write(
             "compose.yaml",
-            &format!("services: {{{name}: {{{IDLE}, {check}}}}}"),
+            &format!("{{volumes: {{data: {{}}}}, services: {{{name}: {{{IDLE}, {keys}}}}}}}"),
         )?;
         project.ok("up -d --remove-orphans")?;
     }
+    let containers = "ps -a --format '{{.Names}} {{.State}} {{.ID}}'";
+    let before = cluster.ok(containers)?;
     for _ in 0..2 {
         assert_contains(
-            &cluster.flotilla("rollback shop")?.error_text()?,
-            &["shop-web-1 is unhealthy"],
+            &cluster.flotilla("rollback shop 1")?.error_text()?,
+            &["was undone", "shop-web-1 is unhealthy"],
         )?;
+        cluster.assert_output(containers, &before)?;
     }
-    cluster.ok("exec shop-web-1 touch /well")?;
-    cluster.wait_for_output(
-        "ps -f health=healthy --format {{.Names}}",
-        "shop-web-1",
-        TIMEOUT,
-    )?;
+    change("touch")?;
     assert_contains(
-        &cluster.flotilla("rollback shop")?.ok()?,
-        &["restore revision 1", "check", "as revision 3"],
-    )
+        &cluster.flotilla("rollback shop 1")?.ok()?,
+        &["as revision 3"],
+    )?;
+    cluster.assert_output("ps -a --format {{.Names}}", "shop-web-1")
 }
 
-/// `up` replaces `api` after the rollback has restored it, and while it waits for `web`.
+/// `up` replaces `api` after the rollback has restored it, and while it waits for `web`. It takes that wait over.
 fn overtaken_behind(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let project = Project::new(&cluster, "shop", "")?;
@@ -142,11 +146,14 @@ fn overtaken_behind(lab: &Lab) -> Result<()> {
     thread::scope(|scope| {
         let rollback = scope.spawn(|| project.flotilla("rollback shop"));
         cluster.wait_for_output("exec shop-web-1 sh -c 'echo $VERSION'", "v1", TIMEOUT)?;
-        deploy("v3", "api")?;
-        cluster.ok("exec shop-web-1 touch /well")?;
+        let up = scope.spawn(|| deploy("v3", "api"));
         let output = rollback
             .join()
             .map_err(|_| anyhow!("the rollback panicked"))??;
-        assert_contains(&output.error_text()?, &["replaced or removed service api"])
-    })
+        cluster.ok("exec shop-web-1 touch /well")?;
+        up.join().map_err(|_| anyhow!("the client panicked"))??;
+        assert_contains(&output.error_text()?, &["another client is deploying it"])
+    })?;
+    cluster.assert_output("exec shop-api-1 sh -c 'echo $VERSION'", "v3")?;
+    cluster.assert_output("exec shop-web-1 sh -c 'echo $VERSION'", "v1")
 }

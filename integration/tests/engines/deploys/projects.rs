@@ -18,6 +18,8 @@ pub(super) fn cases() -> Vec<Case> {
         case("a_failed_release_leaves_no_service_changed", all_or_nothing),
         case("an_upgraded_database_outlasts_a_failure", own_data),
         case("a_renamed_database_is_never_opened_twice", renamed_data),
+        case("a_renamed_writer_with_a_route_keeps_its_data", routed_data),
+        case("a_sidecar_returns_or_stays_with_its_service", sidecar),
         case("an_awaited_service_can_change_its_route", awaited_route),
         case("all_services_are_on_trial_at_once", together),
         case("the_old_version_serves_through_a_migration", migration),
@@ -109,6 +111,56 @@ services:
     shop.run("crash", "up -d --remove-orphans")?.error_text()?;
     cluster.assert_output("exec shop-postgres-1 cat /data/starts", "db\npostgres")?;
     cluster.wait_for_output("ps -aq -f name=shop-db", "", TIMEOUT)
+}
+
+/// The old version of the blog must not open the data again, although the new one has taken its route.
+fn routed_data(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = |name: &str| {
+        let blog = site(
+            name,
+            "volumes: ['data:/data'], labels: {com.flotilla.route: blog.test}",
+        );
+        let web = format!("{{depends_on: {{{name}: {{condition: service_healthy}}}}}}");
+        format!("{{volumes: {{data: {{}}}}, services: {{{name}: {blog}, web: {web}}}}}")
+    };
+    let shop = Shop::new(cluster.docker(), 1, &file("blog"))?;
+    shop.deploy("v1")?;
+    shop.write("compose.override.yaml", &file("journal"))?;
+    let error = shop.run("crash", "up -d --remove-orphans")?.error_text()?;
+    assert_contains(&error, &["The new version of journal stays"])?;
+    ensure!(shop.settled_version()? == "v1");
+    cluster.wait_for_output("ps -aq -f name=shop-blog", "", TIMEOUT)?;
+    let page = format!("-H Host:blog.test http://{}/", lab.gateway());
+    integration::web::gets(&page, "journal\n")
+}
+
+/// `cache` returns after a failure, and `db` has its own data. Each has a service in its network namespace.
+fn sidecar(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let file = format!(
+        "x-idle: &idle {{{IDLE}, environment: [VERSION]}}
+volumes: {{data: {{}}}}
+services:
+  cache: *idle
+  cache-metrics: {{<<: *idle, network_mode: 'service:cache'}}
+  db: {{<<: *idle, volumes: ['data:/data']}}
+  db-metrics: {{<<: *idle, network_mode: 'service:db'}}"
+    );
+    let shop = Shop::new(cluster.docker(), 1, &file)?;
+    shop.deploy("v1")?;
+    shop.deploy_broken("sick")?;
+    for (service, version) in [("cache", "v1"), ("db", "sick")] {
+        let [own, sidecar] = ["", "-metrics"].map(|it| format!("shop-{service}{it}-1"));
+        assert_version(&cluster, &own, version)?;
+        assert_version(&cluster, &sidecar, version)?;
+        let namespace = |name| cluster.ok(&format!("exec {name} readlink /proc/self/ns/net"));
+        ensure!(
+            namespace(&own)? == namespace(&sidecar)?,
+            "{sidecar} has lost its network"
+        );
+    }
+    Ok(())
 }
 
 fn awaited_route(lab: &Lab) -> Result<()> {
@@ -235,7 +287,7 @@ services:
 }
 
 /// Returns a service that responds with a word.
-fn site(word: &str, keys: &str) -> String {
+pub(super) fn site(word: &str, keys: &str) -> String {
     let script = format!(
         "mkdir -p /www/cgi-bin; cd /www; echo {word} >index.html; printf 'Content-Type: text/plain\\r\\n\\r\\n{word}\\n' >reply; \
          printf '#!/bin/sh\\nread order\\ncat /www/reply\\n' >cgi-bin/order; chmod +x cgi-bin/order; exec httpd -f -p 3000"

@@ -29,6 +29,11 @@ pub(super) fn cases() -> Vec<Case> {
             job_before_reboot,
         ),
         case("a_failed_first_migration_gets_no_revision", first_migration),
+        case(
+            "a_rollback_skips_crashes_and_keeps_the_scale",
+            crash_and_scale,
+        ),
+        case("a_rollback_returns_a_port_to_its_node", former_port),
         case("a_rescheduled_container_keeps_its_configs", copied_files),
     ]
 }
@@ -258,6 +263,59 @@ fn first_migration(lab: &Lab) -> Result<()> {
     ensure!(history(&cluster)?.len() == 1, "the failure has a revision");
     shop.deploy("v3")?;
     assert_contains(&shop.roll_back("", "v1")?, &["restore revision 1"])
+}
+
+/// No service starts first, so the crashing release gets a revision. The user has stopped `mailer`.
+fn crash_and_scale(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "shop", "")?;
+    let deploy = |version: &str| {
+        let web = format!(
+            "image: busybox, command: sh -c 'test {version} != crash && exec sleep 600', stop_signal: SIGKILL, \
+             environment: [VERSION={version}]"
+        );
+        project.write(
+            "compose.yaml",
+            &format!("services: {{web: {{{web}}}, mailer: {{{IDLE}}}}}"),
+        )?;
+        project.ok("up -d")
+    };
+    deploy("v1")?;
+    deploy("crash")?;
+    cluster.assert_output("wait shop-web-1", "1")?;
+    deploy("v3")?;
+    project.ok("up -d --scale web=3")?;
+    project.ok("stop mailer")?;
+    assert_contains(&history(&cluster)?[1], &["web has failed"])?;
+    assert_contains(
+        &cluster.flotilla("rollback shop")?.ok()?,
+        &["restore revision 1"],
+    )?;
+    let running = project.ok("ps --format {{.Name}}")?;
+    ensure!(running == "shop-web-1\nshop-web-2\nshop-web-3", "{running}");
+    let version = project.ok("exec --index 3 web sh -c 'echo $VERSION'")?;
+    ensure!(version == "v1", "{version}");
+    assert_contains(
+        &cluster.flotilla("rollback shop 2 --dry-run")?.stderr,
+        &["web has never worked"],
+    )
+}
+
+/// The label has moved the port to the ingress, which the container has to give up before its successor can start.
+fn former_port(lab: &Lab) -> Result<()> {
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "shop", "")?;
+    for (version, order) in [("v1", "stop-first"), ("v2", "start-first")] {
+        let web = format!(
+            "image: busybox, command: sh -c 'echo {version} >index.html; exec httpd -f', stop_signal: SIGKILL, \
+             ports: ['8080:80'], labels: {{com.flotilla.update: {order}}}"
+        );
+        project.write("compose.yaml", &format!("services: {{web: {{{web}}}}}"))?;
+        project.ok("up -d")?;
+    }
+    cluster.flotilla("rollback shop")?.ok()?;
+    let host = lab.host_named(&project.node()?)?;
+    integration::web::gets(&format!("http://{}:8080/", host.address()), "v1\n")
 }
 
 fn killed_leader(lab: &Lab) -> Result<()> {

@@ -9,8 +9,10 @@ use integration::deploys::{TIMEOUT, under_load};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::wait;
+use integration::web::gets;
 use serde_json::{Value, json};
 
+use super::projects::site;
 use super::{IDLE, assert_contains, assert_served, history};
 
 const DEPLOY: &str = "stack deploy -c compose.yaml --resolve-image never shop";
@@ -22,6 +24,7 @@ pub(super) fn cases() -> Vec<Case> {
             "a_stack_gets_its_images_back_after_their_tag_moves",
             moved_tag,
         ),
+        case("a_stack_passes_a_port_and_a_route_on", hand_over),
         case("a_stacks_plan_changes_nothing", plans),
         case("a_stacks_files_are_uploaded_rotated_and_restored", files),
         case("a_stacks_migration_runs_once_before_its_tasks", migration),
@@ -121,6 +124,40 @@ services:
         &cluster.flotilla("history shop --logs worker")?.ok()?,
         &["worker v1", "worker v2"],
     )
+}
+
+/// Port 80 passes to another service and back, first by itself and then with a route.
+fn hand_over(lab: &Lab) -> Result<()> {
+    let cluster = swarm(lab)?;
+    let project = Project::new(&cluster, "shop", "")?;
+    let host = lab.host(0).address();
+    let page = format!("-f -H Host:shop.test http://{host}/");
+    let routed =
+        |name| format!("ports: ['80:3000'], deploy: {{labels: {{com.flotilla.route: {name}}}}}");
+    for [owner, other] in [
+        ["ports: ['80:3000']".to_owned(), "init: false".to_owned()],
+        [routed("shop.test"), routed("other.test")],
+    ] {
+        let deploy = |old: &str, new: &str| {
+            let [old, new] = [site("v1", old), site("v2", new)];
+            project.write(
+                "compose.yaml",
+                &format!("services: {{old: {old}, new: {new}}}"),
+            )?;
+            project.flotilla(DEPLOY)?.ok()
+        };
+        deploy(&owner, &other)?;
+        let served = under_load(&[host], || {
+            deploy(&other.replace("other.test", "old.test"), &owner)?;
+            gets(&page, "v2\n")?;
+            cluster.flotilla("rollback shop")?.ok()?;
+            gets(&page, "v1\n")
+        })?;
+        assert_served(&served, &["v1", "v2"])?;
+        cluster.ok("stack rm shop")?;
+        cluster.wait_for_output("ps -aq", "", TIMEOUT)?;
+    }
+    Ok(())
 }
 
 fn moved_tag(lab: &Lab) -> Result<()> {

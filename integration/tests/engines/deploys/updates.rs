@@ -54,18 +54,44 @@ pub(super) fn releases(lab: &Lab) -> Result<()> {
     cluster.assert_output("ps -aq", "")
 }
 
+/// The callers are on the node of the containers, whose engine knows their names. One resolves the service only once, like nginx.
 pub(super) fn calls_by_name(lab: &Lab) -> Result<()> {
+    const CALLERS: [(&str, &str); 3] = [
+        ("by-service", "web"),
+        ("by-container", "shop-web-1"),
+        (
+            "by-address",
+            "$(nslookup -type=a web. | grep -o \"10[.][0-9.]*\")",
+        ),
+    ];
     let cluster = Cluster::over(lab)?;
-    let shop = Shop::new(cluster.docker(), 2, OVERLAY)?;
+    let node = format!(
+        "com.flotilla.constraint: 'node.hostname=={}'",
+        lab.host(0).name()
+    );
+    let overrides = format!("{OVERLAY}services: {{web: {{labels: {{{node}}}}}}}");
+    let shop = Shop::new(cluster.docker(), 2, &overrides)?;
     shop.deploy("v1")?;
-    cluster.ok("run -d --name caller --network shop_default busybox sh -c 'while sleep 0.1; do wget -qO- web:3000 2>&1; done'")?;
-    cluster.wait_for_output("logs -n 1 caller", "v1", TIMEOUT)?;
+    for (caller, target) in CALLERS {
+        cluster.ok(&format!(
+            "run -d --name {caller} --network shop_default -e constraint:node=={} busybox \
+             sh -c 'target={target}; while sleep 0.1; do wget -qO- $target:3000 2>&1; done'",
+            lab.host(0).name()
+        ))?;
+        cluster.wait_for_output(&format!("logs -n 1 {caller}"), "v1", TIMEOUT)?;
+    }
     shop.deploy_broken("sick")?;
     shop.deploy("v2")?;
-    cluster.wait_for_output("logs -n 1 caller", "v2", TIMEOUT)?;
-    let log = cluster.ok("logs caller")?;
-    let responses = BTreeSet::from_iter(log.lines());
-    ensure!(responses == ["v1", "v2"].into(), "{responses:?}");
+    // A container can bind to its own service's name.
+    let own = "exec shop-web-1 sh -c 'nslookup -type=a web. | grep -cw $(hostname -i)'";
+    cluster.assert_output(own, "1")?;
+    shop.roll_back("", "v1")?;
+    for (caller, _) in CALLERS {
+        cluster.wait_for_output(&format!("logs -n 1 {caller}"), "v1", TIMEOUT)?;
+        let log = cluster.ok(&format!("logs {caller}"))?;
+        let responses = BTreeSet::from_iter(log.lines());
+        ensure!(responses == ["v1", "v2"].into(), "{caller}: {responses:?}");
+    }
     Ok(())
 }
 
