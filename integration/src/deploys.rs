@@ -130,17 +130,7 @@ impl Shop {
 
     /// Starts `up`, and kills it when `wait` returns.
     pub fn kill_up(&self, version: &str, wait: impl FnOnce() -> Result<()>) -> Result<()> {
-        let mut command = self.command(version, "up -d")?;
-        let mut client = command
-            .process_group(0)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
-        let waited = wait();
-        // Compose is a child process of the CLI. Both may have ended already.
-        let _ = kill_process_group(Pid::from_child(&client), Signal::KILL);
-        client.wait()?;
-        waited
+        kill_after(&mut self.command(version, "up -d")?, wait)
     }
 
     /// Waits until one version is whole, and returns it.
@@ -196,6 +186,20 @@ impl Shop {
         command.args(["compose", "-p", "shop"]).args(words(line));
         Ok(command)
     }
+}
+
+/// Starts a Compose command, and kills it when `wait` returns.
+pub fn kill_after(command: &mut Command, wait: impl FnOnce() -> Result<()>) -> Result<()> {
+    let mut client = command
+        .process_group(0)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    let waited = wait();
+    // Compose is a child process of the CLI. Both may have ended already.
+    let _ = kill_process_group(Pid::from_child(&client), Signal::KILL);
+    client.wait()?;
+    waited
 }
 
 /// Sends requests to port 80 of these hosts during `work`. Some take a second and have a body, so the ingress cannot repeat them.

@@ -9,6 +9,7 @@ mod data_steps;
 mod expected;
 mod orders;
 mod outsider;
+mod releases;
 mod steps;
 mod tour;
 
@@ -51,6 +52,14 @@ const WHOLE: &[Step] = &[
     ("quiet minute", steps::quiet_minute),
 ];
 
+/// Deploys without downtime. The file of the tour has no label, so this one adds them.
+const RELEASES: &[Step] = &[
+    ("deploy", releases::deploy),
+    ("slow migration", releases::slow_migration),
+    ("rollback", releases::rollback),
+    ("series", releases::series),
+];
+
 pub(crate) fn suite() -> Suite {
     let spec = Spec {
         hosts: vec![HostSpec::default().disk_mib(DISK_MIB); 3],
@@ -59,6 +68,9 @@ pub(crate) fn suite() -> Suite {
     let cases = vec![
         case("the_short_tour_passes", |lab| tour::run(lab, SHORT)),
         case("the_whole_tour_passes", |lab| tour::run(lab, WHOLE)),
+        case("releases_lose_no_request_and_no_order", |lab| {
+            tour::run(lab, RELEASES)
+        }),
         case("a_damaged_upload_is_caught", planted_damage),
     ];
     Suite::new("shop", spec, cases)

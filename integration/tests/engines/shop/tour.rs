@@ -1,10 +1,11 @@
 //! The cluster and its clients, and the checks that follow every step.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use integration::client::Docker;
+use integration::client::{Docker, Output};
 use integration::cluster::words;
 use integration::connect::Connect;
 use integration::lab::Lab;
@@ -66,9 +67,19 @@ pub(super) fn run(lab: &Lab, steps: &[Step]) -> Result<()> {
 impl<'a> Tour<'a> {
     /// Runs `docker <line>` in the checkout. It must succeed.
     pub(super) fn docker(&self, line: &str) -> Result<String> {
+        self.try_docker(line)?.ok()
+    }
+
+    /// Runs `docker <line>` in the checkout.
+    pub(super) fn try_docker(&self, line: &str) -> Result<Output> {
+        self.developer.finish(&mut self.command(line)?, b"")
+    }
+
+    /// Returns the command `docker <line>` in the checkout.
+    pub(super) fn command(&self, line: &str) -> Result<Command> {
         let mut command = self.developer.command()?;
         command.current_dir(self.checkout.dir()).args(words(line));
-        self.developer.finish(&mut command, b"")?.ok()
+        Ok(command)
     }
 
     /// Runs `flotilla <line>` in the checkout. It must succeed.
