@@ -1,16 +1,17 @@
 //! Deploys three replicas with Compose under steady load. A fifth of the releases are broken, and a tenth of the clients are
 //! killed. No request may fail, and each deploy must leave one whole version. `DEPLOYS` sets their number.
 //!
-//! Before that, it times the updates of projects with several services, beside the same on one engine.
+//! Before that, it times the updates of projects with several services, beside the same on one engine. The argument `times` ends it
+//! there.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use integration::bench::{self, Table};
+use anyhow::{Context as _, Result, ensure};
+use integration::bench::{self, Table, Usage};
 use integration::client::Docker;
 use integration::cluster::Cluster;
-use integration::deploys::{Shop, under_load};
+use integration::deploys::{Shop, TIMEOUT, under_load};
 use integration::lab::{Host, Lab};
 
 const REPLICAS: usize = 3;
@@ -24,12 +25,11 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let cluster = Cluster::of(&lab.endpoints()[..3], &[])?;
-    table.part(
-        "`up -d --wait` of a new release",
-        ["first", "one engine", "cluster"],
-    );
     for services in [1, 8, 50] {
-        update(table, cluster.docker(), lab.host(3), services)?;
+        update(table, &cluster, lab.host(3), services)?;
+    }
+    if !bench::is_selected("load") {
+        return Ok(());
     }
     let shop = Shop::new(
         cluster.docker(),
@@ -132,7 +132,7 @@ fn unchanged(table: &mut Table, shop: &Shop, single: &Host) -> Result<()> {
 }
 
 /// Times one update of services that are ready at once, and whose health is checked every 10 seconds.
-fn update(table: &mut Table, cluster: &Docker, single: &Host, services: usize) -> Result<()> {
+fn update(table: &mut Table, cluster: &Cluster, single: &Host, services: usize) -> Result<()> {
     let replicas = if services > 8 { 1 } else { 2 };
     let service = |number| {
         format!(
@@ -141,24 +141,33 @@ fn update(table: &mut Table, cluster: &Docker, single: &Host, services: usize) -
         )
     };
     let all = Vec::from_iter((0..services).map(service)).join(", ");
-    let times = |docker: &Docker| {
+    let manager = cluster.manager.pid().context("the manager does not run")?;
+    // Returns the seconds of the first `up`, those of the second, and the manager's CPU seconds until its old containers are gone.
+    let measure = |docker: &Docker| {
         let shop = Shop::new(docker, replicas, "services: {}")?;
         shop.write("compose.yaml", &format!("services: {{{all}}}"))?;
         let up = |version| {
             let output = shop.run(version, "up -d --wait")?;
             ensure!(output.code == 0, "{output:?}");
-            Ok(bench::time(output.took.as_secs_f64()))
+            Ok(output.took.as_secs_f64())
         };
-        let times = [up("v1")?, up("v2")?];
-        shop.run("v2", "down")?.ok().map(|_| times)
+        let first = up("v1")?;
+        let before = Usage::of(manager)?.cpu_seconds;
+        let second = up("v2")?;
+        cluster.wait_for_output("ps -aq -f name=.old-", "", TIMEOUT)?;
+        let cpu = Usage::of(manager)?.cpu_seconds - before;
+        shop.run("v2", "down")?.ok().map(|_| (first, second, cpu))
     };
-    let [_, alone] = times(single.client())?;
-    let [first, clustered] = times(cluster)?;
-    table.row(
-        &format!("{services} × {replicas} containers"),
-        &first,
-        &alone,
-        &clustered,
-    );
+    let (_, alone, _) = measure(single.client())?;
+    let (first, clustered, cpu) = measure(cluster.docker())?;
+    let title = format!("`up -d --wait` of a new release, {services} × {replicas} containers");
+    table.part(&title, ["baseline", "cluster", "ratio"]);
+    let (what, baseline, bound) = match services > 8 {
+        true => ("against the first `up`", first, 1.2),
+        false => ("against one engine", alone, 0.5),
+    };
+    let [one, other] = [baseline, clustered].map(bench::time);
+    table.at_most(what, &one, &other, clustered / baseline, bound);
+    table.row("CPU of the manager", "", &bench::time(cpu), "");
     Ok(())
 }
