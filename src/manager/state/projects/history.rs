@@ -16,7 +16,7 @@ use crate::{Change, Cluster, Refusal, rotation};
 /// The number of logs that are kept of one project, so that a busy one cannot evict the others'.
 const MAX_PROJECT_LOGS: usize = 200;
 const MAX_LOGS: usize = 2000;
-/// How long a project that a failed rollback has left without containers can still be rolled back.
+/// How long a project that a failed rollback of 0.4.0 has left without containers can still be rolled back.
 const RETRY_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 
 /// A change to the histories.
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Returns true if a stack has services, or a project has one of the containers of its latest revision. A rollback may
-    /// have replaced all of those, so it counts too, also for a while after it has failed.
+    /// have replaced all of those, so it counts too.
     pub fn is_deployed(&self, project: &ProjectKey) -> bool {
         if project.is_stack {
             return self.services_in(project).next().is_some();
@@ -111,7 +111,8 @@ impl Cluster {
         placements.any(|placement| placement.team == project.team)
             || self.deploys_in(&project.name).next().is_some()
             || self.rollout(project).is_some()
-            || failed.is_some_and(|failed| self.now.duration_since(failed.at) < RETRY_PERIOD)
+            || (!self.deploys_whole_projects()
+                && failed.is_some_and(|failed| self.now.duration_since(failed.at) < RETRY_PERIOD))
     }
 
     /// Returns the logs of replaced containers, oldest first.
