@@ -55,6 +55,9 @@ impl Protector {
                         .await?;
                     continue;
                 }
+                if group.waits_for_deploy() {
+                    continue;
+                }
                 let mut obstacles = term.protection.obstacles.lock();
                 obstacles.remove(name);
                 obstacles.extend(group.obstacle.clone().map(|why| (name.clone(), why)));

@@ -32,6 +32,14 @@ pub struct StandbyGroup {
     pub running: Vec<String>,
 }
 
+impl StandbyGroup {
+    /// Returns true if the obstacle is a deploy. That is no problem, because the loss of the node would end it.
+    pub fn waits_for_deploy(&self) -> bool {
+        let reason = super::workload::IN_DEPLOY.trim_start_matches("it");
+        self.obstacle.as_ref().is_some_and(|it| it.contains(reason))
+    }
+}
+
 impl Workload {
     /// Adjusts a container for a promotion, which overrides its own policy.
     pub(super) fn prepare_for_standby(&mut self, view: &View<'_>) {

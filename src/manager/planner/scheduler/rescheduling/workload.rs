@@ -295,7 +295,7 @@ impl Scheduler {
                 .or_else(|| plan.wait_reason(view, placement)),
             lacks: match plan.because {
                 _ if waits_for_deploy(placement, plan.because) => {
-                    Some("it is part of a deploy in progress".to_owned())
+                    Some(IN_DEPLOY.to_owned())
                 }
                 MoveReason::Lost if view.still_serves(placement) && !plan.is_for_standbys() => {
                     Some("it still accepts connections on a published port".to_owned())
@@ -307,6 +307,9 @@ impl Scheduler {
         }
     }
 }
+
+/// Why a container stays for now.
+pub(super) const IN_DEPLOY: &str = "it is part of a deploy in progress";
 
 /// Returns true if a container stays until its deploy is over. Only the old version is worth moving, off a lost node.
 fn waits_for_deploy(placement: &Placement, because: MoveReason) -> bool {
