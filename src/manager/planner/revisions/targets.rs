@@ -110,3 +110,59 @@ fn is_broken(revision: &Revision, all: &[Revision]) -> bool {
                 .is_some_and(|latest| hash(latest, name) != hash(revision, name))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::BlobId;
+    use flotilla_model::files::Hasher;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Reads a history of `web`. A word is a new version, `+` a change of scale, and `!` marks a version that has failed.
+    fn history(text: &str) -> Vec<Revision> {
+        let mut version = "";
+        let revision = |(number, word): (u64, &str)| {
+            let change = if word == "+" {
+                "replicas 1 → 2"
+            } else {
+                "image"
+            };
+            json!({
+                "number": number, "at": "2027-01-01T00:00:00Z", "author": {"identity": ""}, "changes": {"web": change},
+                "source": Hasher::of(""), "specs": BlobId::from_bytes([0; 32]), "images": [], "uploads": [], "files": [],
+                "completed": [], "has_worked": {"web": !word.ends_with('!')},
+            })
+        };
+        let all = (1..).zip(text.split(' ')).map(|(number, word)| {
+            version = if word == "+" { version } else { word };
+            let mut stored = revision((number, word));
+            stored["services"] = json!({"web": {"hash": Hasher::of(version), "containers": []}});
+            serde_json::from_value(stored).expect("a revision")
+        });
+        all.collect()
+    }
+
+    #[test]
+    fn a_rollback_goes_to_the_last_release_that_worked_and_keeps_later_scaling() {
+        for (text, expected, keeps_scale) in [
+            ("a", None, false),
+            ("a b", Some(1), false),
+            ("a b!", Some(1), false),
+            ("a b! c", Some(1), false),
+            ("a! b", None, false),
+            ("a +", Some(1), false),
+            ("a + b", Some(2), false),
+            ("a b + +", Some(1), true),
+        ] {
+            let all = history(text);
+            let target = before_last_release(&all)
+                .iter()
+                .rfind(|it| !is_broken(it, &all));
+            let target = target.map(|it| it.number);
+            assert_eq!(target, expected, "{text}");
+            let scaled = scaled_since(&all, target.unwrap_or(u64::MAX));
+            assert_eq!(!scaled.is_empty(), keeps_scale, "{text}");
+        }
+    }
+}

@@ -474,6 +474,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_added_replica_has_its_own_number_name_and_anonymous_volumes() {
+        let body = |number: &str, volume: &str| {
+            json!({
+                "Image": "shop-web-1:latest",
+                "Labels": {REPLICA_NUMBER: number},
+                "HostConfig": {"Mounts": [{"Type": "volume", "Source": volume, "Target": "/data"}]},
+                "NetworkingConfig": {"EndpointsConfig": {"front": {"Aliases": [format!("shop-web-{number}"), "web"]}}},
+            })
+        };
+        let first = body("1", &"a".repeat(64)).to_string();
+        let added = renumbered(&first, "shop-web-12").expect("a body");
+        assert_eq!(
+            serde_json::from_str::<Value>(&added).expect("JSON"),
+            body("12", "")
+        );
+    }
+
+    #[test]
     fn the_current_anonymous_volumes_are_kept() {
         let [former, current] = ["a", "b"].map(|digit| digit.repeat(64));
         let replaced =
