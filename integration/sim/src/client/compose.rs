@@ -31,6 +31,8 @@ pub(crate) struct Release {
     pub(crate) worker: Option<Behaviour>,
     /// Each container is started before the next is created, and the project is listed only once.
     pub(crate) is_mixed: bool,
+    /// The containers join the network `front`.
+    pub(crate) has_network: bool,
 }
 
 /// What the containers of a release do.
@@ -196,6 +198,7 @@ impl Release {
             site: "site",
             worker: None,
             is_mixed: false,
+            has_network: false,
         }
     }
 
@@ -246,6 +249,11 @@ impl Release {
                 "Binds": Vec::from_iter(self.has_volume.then(|| format!("{COMPOSE_PROJECT}-data:/data"))),
             },
         });
+        if self.has_network {
+            body["HostConfig"]["NetworkMode"] = "front".into();
+            body["NetworkingConfig"] =
+                json!({"EndpointsConfig": {"front": {"Aliases": [self.site]}}});
+        }
         if self.prints {
             body["Env"] = json!([release_variable(self.version)]);
         }

@@ -49,6 +49,11 @@ fn show(client: &Client) {
             routed.len()
         ));
     }
+    let seen = client.world.seen();
+    let overlays = seen.networks().filter_map(|it| it.overlay.as_ref());
+    for (service, address) in overlays.flat_map(|it| &it.compose_addresses) {
+        client.world.steps.print(format!("{service} has {address}"));
+    }
 }
 
 fn read_options(version: &str, options: &[&str]) -> Option<(Release, Option<Interruption>)> {
@@ -60,6 +65,7 @@ fn read_options(version: &str, options: &[&str]) -> Option<(Release, Option<Inte
             ("cpus", count) => release.cpus = count.parse().ok()?,
             ("prints", "") => release.prints = true,
             ("renamed", "") => release.site = "front",
+            ("network", "") => release.has_network = true,
             ("mixed", "") => release.is_mixed = true,
             ("worker", "") => release.worker = Some(Behaviour::Healthy),
             ("worker", "sick") => release.worker = Some(Behaviour::Unhealthy),
