@@ -39,7 +39,9 @@ def write_report() -> None:
 
 def requeue_orders() -> None:
     """Redis loses its latest jobs in a crash, so the database decides what is left to do."""
+    # Reading a long queue takes a while, and the orders that arrive meanwhile are not lost.
+    due = timezone.now() - INTERVAL
     queued = [job.args[0] for job in jobs.queue.jobs]
-    overdue = Order.objects.filter(state=Order.State.RECEIVED, taken_at__lt=timezone.now() - INTERVAL)
+    overdue = Order.objects.filter(state=Order.State.RECEIVED, taken_at__lt=due)
     for order_id in overdue.exclude(id__in=queued).values_list("id", flat=True):
         jobs.queue.enqueue(jobs.process, order_id, at_front=True)
