@@ -78,6 +78,11 @@ impl<'lab> Customers<'lab> {
         *lock(&self.hosts) = running;
     }
 
+    /// Sends the customers to these hosts.
+    pub(super) fn visit(&self, hosts: &[usize]) {
+        *lock(&self.hosts) = hosts.to_vec();
+    }
+
     pub(super) fn hosts(&self) -> Vec<usize> {
         lock(&self.hosts).clone()
     }

@@ -9,11 +9,13 @@ use integration::deploys::{TIMEOUT, kill_after};
 use integration::wait;
 
 use super::expected::Expected;
-use super::steps;
 use super::tour::Tour;
+use super::{orders, steps};
 
 const OVERRIDES: &str = "services: {web: {labels: {com.flotilla.update: start-first}}}
 networks: {default: {driver: overlay}}";
+/// The time in which the worker catches up with the orders of one deploy.
+const BACKLOG_TIME: Duration = Duration::from_secs(5);
 /// The services that run the application's code.
 const CONTAINERS: [&str; 3] = ["shop-web-1", "shop-worker-1", "shop-scheduler-1"];
 
@@ -41,7 +43,11 @@ pub(super) fn rollback(tour: &mut Tour<'_>) -> Result<Expected> {
 pub(super) fn series(tour: &mut Tour<'_>) -> Result<Expected> {
     let count: u32 = std::env::var("DEPLOYS").map_or(Ok(5), |count| count.parse())?;
     let mut running = whole_release(tour)?;
+    let hosts = tour.customers.hosts();
     for number in 1..=count {
+        // The only worker stops for each deploy, and could not keep up with the customers of all hosts.
+        tour.customers
+            .visit(&[hosts[number as usize % hosts.len()]]);
         tour.checkout.write_next_release()?;
         let new = tour.checkout.release();
         let allowed = match number % 10 {
@@ -64,6 +70,18 @@ pub(super) fn series(tour: &mut Tour<'_>) -> Result<Expected> {
             .count();
         println!("shop: deploy {number}: release {running} runs; {failures} requests have failed");
     }
+    tour.customers.visit(&[]);
+    wait::until_true(
+        "the worker's backlog",
+        TIMEOUT + BACKLOG_TIME * count,
+        || {
+            let rows = orders::list(&tour.customers.url(0))?;
+            orders::ensure_processed(&rows, &tour.customers.requests())
+                .inspect_err(|_| thread::sleep(Duration::from_secs(2)))
+                .map(|()| true)
+        },
+    )?;
+    tour.customers.visit(&hosts);
     expect(tour, running)
 }
 
