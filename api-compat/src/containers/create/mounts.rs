@@ -12,6 +12,8 @@ use crate::json::view::View;
 pub struct Volume<'a> {
     /// The name, as given.
     pub name: Cow<'a, str>,
+    /// The path in the container.
+    pub target: String,
     /// The driver; empty for the default one.
     pub driver: Cow<'a, str>,
     /// The driver's options, used if the volume is created for this container.
@@ -41,8 +43,9 @@ impl<'a> Create<'a> {
                     let is_valid = target.starts_with('/');
                     self.host_paths.extend(is_valid.then_some(source));
                 }
-                Some(_) => self.volumes.push(Volume {
+                Some(target) => self.volumes.push(Volume {
                     name: source,
+                    target: bare_path(target),
                     driver: default_driver.clone(),
                     options: Vec::new(),
                     labels: Vec::new(),
@@ -59,6 +62,7 @@ impl<'a> Create<'a> {
                     let driver = options.and_then(|options| options.get_folded("DriverConfig"));
                     self.volumes.push(Volume {
                         name: source,
+                        target: bare_path(&text(mount, "Target")),
                         driver: driver
                             .map(|driver| text(driver, "Name"))
                             .unwrap_or_default(),

@@ -32,6 +32,8 @@ pub struct PendingContainer {
     pub(crate) name: String,
     pub(crate) image: String,
     pub(crate) labels: Vec<(String, String)>,
+    /// The paths at which it mounts named volumes.
+    pub(crate) volume_targets: Vec<String>,
     pub(crate) role: Option<Role>,
     pub(crate) team: Option<TeamName>,
 }
@@ -47,13 +49,13 @@ impl PendingContainers {
         self.0.remove(&request);
     }
 
-    /// Returns the pending replicas of a Compose project's services.
-    pub(super) fn of_project(&self, project: &str) -> impl Iterator<Item = (RequestId, Role)> {
-        let all = self
-            .0
-            .iter()
-            .filter(move |(_, one)| one.project() == Some(project));
-        all.filter_map(|(request, one)| Some((*request, one.role?)))
+    /// Returns the pending containers of a Compose project.
+    pub(super) fn of_project(
+        &self,
+        project: &str,
+    ) -> impl Iterator<Item = (&RequestId, &PendingContainer)> {
+        let all = self.0.iter();
+        all.filter(move |(_, one)| one.project() == Some(project))
     }
 
     /// Returns the nodes of pending containers that the affinity matches.
@@ -73,6 +75,7 @@ impl PendingContainer {
             node,
             name: name.to_owned(),
             image: wanted.image.to_string(),
+            volume_targets: wanted.volumes.iter().map(|it| it.target.clone()).collect(),
             role: Role::of(wanted),
             team: input.caller.team.clone(),
             labels: labels
@@ -261,6 +264,7 @@ mod tests {
 
     fn pending() -> PendingContainer {
         PendingContainer {
+            volume_targets: Vec::new(),
             role: None,
             team: None,
             node: NodeId::from_bytes([1; 16]),

@@ -28,6 +28,7 @@ mod pins;
 mod placement;
 mod ports;
 mod project_members;
+mod project_volumes;
 mod pull_targets;
 mod queue;
 mod rebalance;

@@ -192,7 +192,9 @@ impl Scheduler {
         let joins = view.joins(input.wanted);
         let replaced = view.displaced(input);
         let request = self.request(view, input, image, &joins, random)?;
-        let colocation = self.colocation_hint(view, input.wanted, &joins);
+        let colocation = self
+            .colocation_hint(view, input.wanted, &joins)
+            .or_else(|| self.volume_hint(view, input.wanted));
         self.nodes
             .for_request(view, &request, image, replaced.as_deref());
         let mut refusal = None;

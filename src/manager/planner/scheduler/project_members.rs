@@ -124,7 +124,7 @@ impl Scheduler {
         let pending = self
             .pending
             .of_project(project)
-            .map(|(request, role)| (request, role, true));
+            .filter_map(|(request, it)| Some((*request, it.role?, true)));
         let mut seen = BTreeSet::new();
         let members = listed
             .chain(pending)

@@ -272,6 +272,7 @@ mod tests {
             shared_files: Vec::new(),
             affinities: Vec::new(),
             known_as: PendingContainer {
+                volume_targets: Vec::new(),
                 role: None,
                 team: None,
                 node,

@@ -240,6 +240,7 @@ impl Scheduler {
                 .map(|it| it.volume.clone())
                 .collect(),
             known_as: PendingContainer {
+                volume_targets: Vec::new(),
                 role: spec.role,
                 team: placement.team.clone(),
                 node,
