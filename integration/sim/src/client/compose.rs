@@ -12,6 +12,8 @@ use super::{Client, Reply, filter, nanos, release_variable};
 pub(crate) const COMPOSE_PROJECT: &str = "ops-app";
 /// The ingress port of its service.
 pub(crate) const COMPOSE_PORT: u16 = 8443;
+/// The time in which a distant client opens a connection.
+const CONNECT_TIME: Duration = Duration::from_secs(3);
 const NUMBER: &str = "com.docker.compose.container-number";
 
 /// One version of the project.
@@ -31,6 +33,8 @@ pub(crate) struct Release {
     pub(crate) worker: Option<Behaviour>,
     /// Each container is started before the next is created, and the project is listed only once.
     pub(crate) is_mixed: bool,
+    /// Orphans are stopped at once, and the first create needs seconds for its connection.
+    pub(crate) is_slow: bool,
     /// The containers join the network `front`.
     pub(crate) has_network: bool,
 }
@@ -71,6 +75,44 @@ impl<'a> Compose<'a> {
     /// Creates or replaces the containers, removes all others, and starts the new ones.
     pub(crate) async fn up(&mut self, release: Release) -> Result<(), String> {
         let mut before = self.list(labels::COMPOSE_CONFIG).await?;
+        let mut orphans = Vec::new();
+        if release.is_slow {
+            let own = filter(
+                "label",
+                &format!("{}={COMPOSE_PROJECT}", labels::COMPOSE_PROJECT),
+            );
+            let (target, body) = (format!("/volumes?{own}"), String::new());
+            (self.client)
+                .send_with_header(Method::GET, &target, body.into(), agent())
+                .await;
+            let is_orphan = |it: &mut Value| {
+                ![release.site, "worker"]
+                    .map(Value::from)
+                    .contains(&it["Labels"][labels::COMPOSE_SERVICE])
+            };
+            orphans.extend(before.extract_if(.., is_orphan));
+        }
+        let mut other_connection = Self::new(self.client, None);
+        let removals = async {
+            for orphan in &orphans {
+                other_connection.remove(orphan).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(biased; removals, self.converge(release, before))?;
+        if !release.is_mixed {
+            for container in &self.list(labels::COMPOSE_ONE_OFF).await? {
+                self.start(container).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates or replaces the containers, and removes the others of those that were listed.
+    async fn converge(&mut self, release: Release, mut before: Vec<Value>) -> Result<(), String> {
+        if release.is_slow {
+            tokio::time::sleep(CONNECT_TIME).await;
+        }
         for (name, mut body) in release.containers() {
             let is_same = |listed: &mut Value| {
                 let mut keys = [NUMBER, labels::COMPOSE_SERVICE].into_iter();
@@ -97,11 +139,6 @@ impl<'a> Compose<'a> {
         }
         for surplus in &before {
             self.remove(surplus).await?;
-        }
-        if !release.is_mixed {
-            for container in &self.list(labels::COMPOSE_ONE_OFF).await? {
-                self.start(container).await?;
-            }
         }
         Ok(())
     }
@@ -168,9 +205,8 @@ impl<'a> Compose<'a> {
             body => body.to_string(),
         };
         let target = format!("/containers/{path}");
-        let agent = Some(("user-agent", "compose/v5".to_owned()));
         let response = (self.client)
-            .send_with_header(method.clone(), &target, body.into(), agent)
+            .send_with_header(method.clone(), &target, body.into(), agent())
             .await;
         self.client
             .world
@@ -198,6 +234,7 @@ impl Release {
             site: "site",
             worker: None,
             is_mixed: false,
+            is_slow: false,
             has_network: false,
         }
     }
@@ -259,6 +296,10 @@ impl Release {
         }
         body
     }
+}
+
+fn agent() -> Option<(&'static str, String)> {
+    Some(("user-agent", "compose/v5".to_owned()))
 }
 
 fn id(container: &Value) -> &str {

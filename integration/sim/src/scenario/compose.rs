@@ -67,6 +67,7 @@ fn read_options(version: &str, options: &[&str]) -> Option<(Release, Option<Inte
             ("renamed", "") => release.site = "front",
             ("network", "") => release.has_network = true,
             ("mixed", "") => release.is_mixed = true,
+            ("slow", "") => release.is_slow = true,
             ("worker", "") => release.worker = Some(Behaviour::Healthy),
             ("worker", "sick") => release.worker = Some(Behaviour::Unhealthy),
             ("volume", "") => release.has_volume = true,

@@ -132,6 +132,15 @@ impl Deploys {
         };
         let mark = self.stopping.mark(project_of(service));
         let mut last_create = clock::instant();
+        let expects_create = || {
+            self.core.schedule(|scheduler, view| {
+                observed(view, placement).is_some_and(|it| {
+                    scheduler
+                        .plans
+                        .expects_create(&service.project, it, view.now)
+                })
+            })
+        };
         let is_known = || {
             if self.creating.contains(&project_of(service))
                 || self.core.view(|view| requests::is_replacing(view, service))
@@ -139,7 +148,7 @@ impl Deploys {
                 last_create = clock::instant();
             }
             self.core.cluster().is_deploy_growing(service)
-                || clock::instant() - last_create > CREATE_DELAY
+                || (clock::instant() - last_create > CREATE_DELAY && !expects_create())
         };
         let _ = tokio::time::timeout(LIST_TIMEOUT, poll_until(POLL_INTERVAL, is_known)).await;
         if let Some(step) = step().filter(|_| self.core.cluster().is_deploy_growing(service)) {

@@ -156,17 +156,21 @@ impl Core {
         }
     }
 
-    /// Records that the client of a Compose project looked up a network or volume that it may share with others.
-    pub fn record_lookup(&self, group: &str, shared: Shared) {
+    /// Records that the client of a Compose project looked up a network or volume that it may share with others. With `None`, it
+    /// has listed the project's own volumes.
+    pub fn record_lookup(&self, group: &str, shared: Option<Shared>) {
         if let Leader::Other(leader) = self.leader() {
-            return self.forward_hint(leader, group, &shared);
+            return self.forward_hint(leader, group, shared.as_ref());
         }
-        self.schedule(|scheduler, view| scheduler.hints.record_lookup(view, group, shared));
+        self.schedule(|scheduler, view| match shared {
+            Some(shared) => scheduler.hints.record_lookup(view, group, shared),
+            None => scheduler.plans.record(group, view.now),
+        });
     }
 
     /// Sends a Compose project's placement hint to the leader in the background, ahead of the project's first
     /// container.
-    fn forward_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
+    fn forward_hint(&self, leader: ManagerId, group: &str, shared: Option<&Shared>) {
         let Ok(hint) = serde_json::to_vec(&(group, shared)) else {
             return;
         };
@@ -183,7 +187,7 @@ impl Core {
 
     /// Records a placement hint from another manager.
     pub fn take_hint(&self, body: &[u8]) -> Result<(), Error> {
-        let (group, shared): (String, Shared) = serde_json::from_slice(body)
+        let (group, shared): (String, Option<Shared>) = serde_json::from_slice(body)
             .map_err(|error| Error::Conflict(format!("the hint cannot be read: {error}")))?;
         // A former leader does not forward the hint again.
         if self.leader() == Leader::Me {

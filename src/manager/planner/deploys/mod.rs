@@ -6,6 +6,7 @@
 //! | `admission` | whether a new container joins a deploy |
 //! | `overlap` | whether it can run beside its predecessor, and when that stops otherwise |
 //! | [`membership`] | which other containers join or leave |
+//! | [`plans`] | whether a stop may belong to an `up` |
 //! | [`requests`] | what a client's request means during a deploy |
 //! | `outcome` | whether a deploy has succeeded or failed |
 //! | [`own_data`] | which services stay new even then |
@@ -21,6 +22,7 @@ pub mod membership;
 pub(crate) mod outcome;
 mod overlap;
 pub mod own_data;
+pub mod plans;
 pub mod requests;
 pub(crate) mod starts;
 

@@ -24,6 +24,7 @@ use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Publisher, Random, waiting};
 use super::{CreateInput, Pin, Refusal, Request, Survival};
 use crate::access::ownership::check_uncontested;
+use crate::deploys::plans::RecentPlans;
 use crate::routing::are_encrypted;
 use crate::scheduler::ports::{host, ingress, routed};
 use crate::scheduler::{self, affinities, pins};
@@ -38,6 +39,8 @@ pub struct Scheduler {
     pub pending: PendingContainers,
     /// Networks and volumes that Compose projects share with others.
     pub hints: ProjectHints,
+    /// The Compose projects in which an `up` is about to create containers.
+    pub plans: RecentPlans,
     /// The plans for the loss of each node.
     pub survival: Survival,
     /// Explanations of the latest decisions.

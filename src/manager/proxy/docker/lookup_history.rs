@@ -17,6 +17,7 @@ use flotilla_planner::scheduler::Shared;
 use flotilla_planner::view::{View, called};
 use parking_lot::Mutex;
 
+use crate::files::volume_labels::is_of_compose;
 use crate::forward::exchange::Exchange;
 use crate::{Proxy, access};
 
@@ -56,7 +57,8 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
         Some(Shared::Network(called(&cluster, name)?.id))
     };
     let (mut group, mut shared) = match exchange.route.operation {
-        Operation::ContainerList => (
+        Operation::VolumeList if !is_of_compose(exchange) => return,
+        Operation::ContainerList | Operation::VolumeList => (
             filters(exchange).and_then(|all| project_in(&all).map(str::to_owned)),
             None,
         ),
@@ -79,6 +81,9 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
     }
     let mut history = exchange.peer.lookups.0.lock();
     if let Some(group) = group {
+        if exchange.route.operation == Operation::VolumeList {
+            return proxy.manager.core.record_lookup(&group, None);
+        }
         history.set_project(&group);
     }
     if let Some(shared) = shared {
@@ -86,7 +91,10 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
     }
     if let Some(group) = &history.group {
         for shared in &history.shared {
-            proxy.manager.core.record_lookup(group, shared.clone());
+            proxy
+                .manager
+                .core
+                .record_lookup(group, Some(shared.clone()));
         }
     }
 }
