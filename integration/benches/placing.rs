@@ -330,6 +330,7 @@ fn node(number: u64, cpus: u64, gib: u64) -> Candidate {
         capacity: Resources::new(cpus * CPU, gib * GIB),
         claimed: Resources::ZERO,
         unmanaged: Resources::ZERO,
+        measured: flotilla_model::Measured::default(),
         generic_capacity: GenericCapacity::default(),
         containers: 0,
         slots: None,

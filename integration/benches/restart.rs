@@ -198,6 +198,7 @@ fn reservation(number: u64) -> Reservation {
         node: NodeId::from_bytes(wide(number % NODES)),
         owner: Owner::Plain,
         claim: Resources::new(100_000_000, 64 << 20),
+        estimate: 0,
         generic: Counts::default(),
         ports: Vec::new(),
         networks: Vec::new(),

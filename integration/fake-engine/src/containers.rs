@@ -64,6 +64,8 @@ pub struct Container {
     pub(super) command: Vec<String>,
     /// The line that it prints when it starts.
     pub prints: Option<String>,
+    /// The memory that it uses while it runs.
+    pub(super) used_bytes: u64,
     /// Its labels.
     pub labels: Vec<(String, String)>,
     /// Its memory limit.
@@ -123,6 +125,7 @@ impl Container {
             image_id: render::IMAGE_ID.to_owned(),
             command: vec!["sleep".to_owned(), "1000".to_owned()],
             prints: None,
+            used_bytes: 0,
             labels: Vec::new(),
             memory_bytes: 0,
             cpu_nanos: 0,
@@ -263,6 +266,7 @@ impl Engine {
             image_id,
             command: command.map_or_else(Vec::new, |words| words.iter().map(text).collect()),
             prints: crate::output::line_in(body),
+            used_bytes: crate::usage::memory_in(body),
             labels: pairs(&body["Labels"]),
             memory_bytes: limits["Memory"].as_u64().unwrap_or_default(),
             cpu_nanos: limits["NanoCpus"].as_u64().unwrap_or_default(),

@@ -1,4 +1,5 @@
-//! The disk usage that a disk check prints, and the CPU usage that containers report. A test sets both.
+//! The disk usage that a disk check prints, and the CPU usage that containers report. A test sets both. A container
+//! uses as many MiB of memory as its variable `USES` says.
 //!
 //! **Invariant**: a container's CPU time never falls.
 
@@ -49,10 +50,12 @@ impl Engine {
     pub(super) fn stats(&self, reference: &str) -> Result<String, ApiError> {
         let state = self.lock();
         let at = now();
-        let is_up = state.resolve_container(reference)?.phase.is_up();
+        let container = state.resolve_container(reference)?;
+        let is_up = container.phase.is_up();
         let cpu_nanos = if is_up { state.usage.cpu_nanos(at) } else { 0 };
         let stats = json!({
             "read": timestamp(if is_up { at } else { 0 }),
+            "memory_stats": {"usage": if is_up { container.used_bytes } else { 0 }},
             "cpu_stats": {"cpu_usage": {"total_usage": cpu_nanos}},
         });
         Ok(format!("{stats}\n"))
@@ -81,6 +84,13 @@ impl Engine {
         });
         Ok(format!("{}  {report}\n", timestamp(now())))
     }
+}
+
+/// Returns the bytes that the container of a create request uses.
+pub(super) fn memory_in(body: &serde_json::Value) -> u64 {
+    let mut variables = body["Env"].as_array().into_iter().flatten();
+    let mib = variables.find_map(|it| it.as_str()?.strip_prefix("USES=")?.parse::<u32>().ok());
+    u64::from(mib.unwrap_or_default()) << 20
 }
 
 fn timestamp(nanos: i64) -> String {

@@ -351,7 +351,7 @@ pub struct Settings {
     #[serde(deserialize_with = "text_or_bool")]
     pub log_max_size: Option<String>,
 
-    /// Interval between the samples of the dashboard's graphs, or `off` [default: 30s]
+    /// Interval between samples of usage, for graphs and placement, or `off` [default: 30s]
     #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text_or_bool")]
     pub sample_interval: Option<String>,

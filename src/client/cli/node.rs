@@ -36,8 +36,8 @@ pub struct Node {
 enum Command {
     /// List nodes, including engines that have not joined yet
     ///
-    /// Placement is based on reservations (`docker run --cpus --memory`), not usage. MEMORY USED is the current usage
-    /// of running containers, as in `docker stats`.
+    /// Placement counts each container's reservation (`docker run --cpus --memory`), or its peak of memory if that is
+    /// larger. MEMORY USED is the current usage of running containers, as in `docker stats`.
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Add an engine to the cluster

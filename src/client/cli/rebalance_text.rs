@@ -81,7 +81,7 @@ mod tests {
             running,
         };
         let planned = Rebalance {
-            why: Some("node host1 is reserved to 80 %, the average is 40 %".to_owned()),
+            why: Some("node host1 is reserved or used to 80 %, the average is 40 %".to_owned()),
             moves: vec![GroupMove {
                 containers: vec!["web".to_owned(), "cache".to_owned()],
                 from: "host1".to_owned(),
@@ -96,7 +96,7 @@ mod tests {
         };
         assert_eq!(
             plan(&planned),
-            "Node host1 is reserved to 80 %, the average is 40 %:\n\
+            "Node host1 is reserved or used to 80 %, the average is 40 %:\n\
              web, cache: host1 -> host2\n\n\
              NODE    RESERVED     CONTAINERS\n\
              host1   80% -> 40%   4 -> 2\n"

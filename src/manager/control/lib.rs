@@ -37,6 +37,7 @@ mod deploys;
 mod disks;
 mod engine_calls;
 mod error;
+mod estimates;
 mod files;
 mod helper_container;
 mod history;
@@ -68,6 +69,7 @@ pub use crate::containers::create_spec::{CopiedFiles, CreateSpec, Error as Creat
 pub use crate::containers::ports::PORTS_PATH;
 pub use crate::deploys::Deploys;
 pub use crate::disks::Disks;
+pub use crate::estimates::Estimates;
 pub use crate::files::Files;
 pub use crate::history::History;
 pub use crate::images::Images;

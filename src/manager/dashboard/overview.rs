@@ -167,7 +167,12 @@ impl Card {
             .totals(node.id)
             .claimed
             .saturating_add(unmanaged);
-        let bar = |label, kind| Bar::new(label, kind, node.capacity(), reserved, used);
+        let in_use = Resources::new(0, used.map_or(0, |it| it.memory_bytes));
+        let unused = node.capacity().saturating_sub(in_use);
+        let bar = |label, kind| {
+            let free = view.available(node.id).of(kind).min(unused.of(kind));
+            Bar::new(label, kind, node.capacity(), (reserved, free), used)
+        };
         let running = view
             .inventory
             .on_node(&node.id)
@@ -229,7 +234,7 @@ impl Bar {
         label: &'static str,
         kind: Kind,
         all: Resources,
-        reserved: Resources,
+        (reserved, free): (Resources, u64),
         used: Option<Resources>,
     ) -> Self {
         let percent = |part: Resources| {
@@ -241,7 +246,7 @@ impl Bar {
         let in_use = used
             .map(|used| format!("{} used, ", amount(used)))
             .unwrap_or_default();
-        let free = amount(all.saturating_sub(reserved));
+        let free = kind.amount(free);
         Self {
             label,
             summary: format!("{} reserved, {in_use}{free} free", amount(reserved)),

@@ -10,6 +10,7 @@ pub mod autoscaling;
 pub mod clocks;
 pub mod deploys;
 pub mod disks;
+pub mod estimates;
 pub mod files;
 pub mod graphs;
 pub mod history;

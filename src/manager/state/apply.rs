@@ -111,6 +111,7 @@ impl Cluster {
             }
             Command::MarkAuditLog { manager, mark } => Ok(audit_marks::set(self, manager, mark)),
             Command::StepMonitoring { step } => Ok(monitoring::step(self, step)),
+            Command::RecordUsage(usage) => Ok(crate::usage::record(self, &usage)),
             Command::RevokeCertificates {
                 serials,
                 with_issued,

@@ -68,7 +68,7 @@ pub fn files(cluster: &Cluster, before: &Cluster) -> Vec<FileId> {
 /// Returns the nodes that differ from `before`, in themselves or in the resources that their placements hold.
 /// Linear in the number of changes.
 pub fn nodes(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeId> {
-    if cluster.policy() != before.policy() {
+    if cluster.policy() != before.policy() || cluster.measures_usage() != before.measures_usage() {
         return cluster
             .nodes
             .keys()
@@ -80,7 +80,7 @@ pub fn nodes(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeId> {
     let totals = before.index.totals.diff(&cluster.index.totals);
     let generic = before.index.generic.diff(&cluster.index.generic);
     nodes
-        .chain(crate::monitoring::changed_disks(cluster, before))
+        .chain(crate::monitoring::changed_nodes(cluster, before))
         .chain(totals.map(|item| key(&item)))
         .chain(generic.map(|item| key(&item).0))
         .collect()

@@ -109,6 +109,8 @@ pub enum Command {
         /// The change.
         step: MonitoringStep,
     },
+    /// Records how much memory the containers of a node need.
+    RecordUsage(crate::usage::Usage),
     /// Revokes clients' certificates.
     RevokeCertificates {
         /// Also revokes those that were issued with them.
@@ -858,6 +860,9 @@ pub struct Reservation {
     pub owner: Owner,
     /// The CPU and memory that the container needs.
     pub claim: Resources,
+    /// The [estimate](flotilla_model::Placement::estimate) that it inherits.
+    #[serde(default, skip_serializing_if = "crate::usage::is_unknown")]
+    pub estimate: u64,
     /// The generic resources that the container needs, such as GPUs.
     #[serde(default, skip_serializing_if = "Counts::is_empty")]
     pub generic: Counts,

@@ -66,6 +66,8 @@ pub(crate) const FILE_CHECKS: u32 = 14;
 pub(crate) const KEPT_FILES: u32 = 14;
 /// The feature level at which a deploy covers a whole project, and not one service.
 pub(crate) const PROJECT_DEPLOYS: u32 = 14;
+/// The feature level that adds estimates of memory.
+pub(crate) const USAGE: u32 = 14;
 /// The feature level that pauses services after a restore.
 const PAUSED_SERVICES: u32 = 14;
 /// The feature level at which the only writer of a shared volume becomes exclusive.
@@ -142,6 +144,8 @@ impl Command {
             FORWARDED_PORTS
         } else if matches!(self, Self::CheckFiles { .. }) {
             FILE_CHECKS
+        } else if matches!(self, Self::RecordUsage(_)) {
+            USAGE
         } else if matches!(self, Self::HoldReplaced { .. }) {
             KEPT_FILES
         } else if let Self::StepDeploy { step, .. } = self

@@ -11,9 +11,9 @@ use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::Counts;
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{
-    ContainerId, Digest, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName,
-    Placement, Protocol, RequestId, Resources, Service, ServiceFile, ServiceId, ServicePort, Slot,
-    SocketScope, Tag, Task, TaskId, TeamName, Volume,
+    ContainerId, Digest, FileId, Measured, Name, NameHolder, Network, NetworkId, Node, NodeId,
+    NodeName, Placement, Protocol, RequestId, Resources, Service, ServiceFile, ServiceId,
+    ServicePort, Slot, SocketScope, Tag, Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -89,6 +89,8 @@ pub(super) struct Index {
 pub struct Totals {
     /// The CPU and memory that placements hold.
     pub claimed: Resources,
+    /// The estimates of the same placements.
+    pub measured: Measured,
     /// The number of placements, including those that hold no resources.
     pub placements: u32,
     /// A 64-bit digest of the placements that hold resources. A different set has, almost surely, a different digest.
@@ -216,6 +218,8 @@ impl Index {
         totals.placements += 1;
         if placement.holds_resources {
             totals.claimed = totals.claimed.saturating_add(placement.claim);
+            let measured = Measured::of(placement.claim, placement.estimate);
+            totals.measured = totals.measured.saturating_add(measured);
             totals.digest = totals.digest.wrapping_add(digest(placement));
             for (name, count) in nonzero(&placement.generic) {
                 let sum = self
@@ -308,6 +312,8 @@ impl Index {
             totals.placements -= 1;
             if placement.holds_resources {
                 totals.claimed = totals.claimed.saturating_sub(placement.claim);
+                let measured = Measured::of(placement.claim, placement.estimate);
+                totals.measured = totals.measured.saturating_sub(measured);
                 totals.digest = totals.digest.wrapping_sub(digest(placement));
             }
             if totals.placements == 0 {
@@ -554,14 +560,14 @@ fn nonzero(counts: &Counts) -> impl Iterator<Item = (&str, u64)> {
     counts.iter().filter(|(_, count)| *count > 0)
 }
 
-/// Hashes a placement and its CPU and memory (FNV-1a). Sums of these hashes do not depend on the order.
+/// Hashes a placement and its demand (FNV-1a). Sums of these hashes do not depend on the order.
 fn digest(placement: &Placement) -> u64 {
     let Resources {
         cpu_nanos,
         memory_bytes,
     } = placement.claim;
     let request = placement.request.as_bytes().iter().copied();
-    let claim = [cpu_nanos, memory_bytes]
+    let claim = [cpu_nanos, memory_bytes.max(placement.estimate)]
         .into_iter()
         .flat_map(u64::to_le_bytes);
     request

@@ -68,6 +68,7 @@ mod time;
 mod tombstones;
 mod upgrade;
 pub mod uploads;
+pub mod usage;
 mod users;
 pub mod volume_holds;
 pub mod volume_moves;

@@ -53,6 +53,7 @@ impl Reservation {
             node,
             owner: replaced.owner.clone(),
             claim: replaced.claim,
+            estimate: replaced.estimate,
             generic: replaced.generic.clone(),
             ports,
             ingress: replaced.ingress.clone(),

@@ -224,6 +224,8 @@ pub(super) fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
                 let mut next = next(cluster, &task, state);
                 next.error = error;
                 next.exit_code = exit_code;
+                let placement = task.request.and_then(|it| cluster.placement(it));
+                next.estimate = placement.map(|it| it.estimate).filter(|it| *it > 0);
                 put_task(cluster, next);
                 release_task(cluster, &task, still_runs, is_observed);
                 count_failure(cluster, id, fails_update);
@@ -302,6 +304,7 @@ fn new_task(cluster: &mut Cluster, id: ServiceId, slot: Slot, uses_previous: boo
             Slot::Replica(_) => None,
         },
         request: None,
+        estimate: None,
         moved: None,
     })
 }

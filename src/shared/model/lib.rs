@@ -13,6 +13,7 @@ pub mod generic;
 pub mod history;
 pub mod inventory;
 pub mod keyring;
+mod measured;
 pub mod monitoring_settings;
 pub mod parse;
 pub mod policy_settings;
@@ -69,6 +70,7 @@ pub use ids::{
     RequestId, Serial, ServiceId, TaskId,
 };
 pub use key::Key;
+pub use measured::Measured;
 pub use name::{Name, NameHolder, NameKind};
 pub use network::{Network, NetworkBinding, Overlay};
 pub use node::{

@@ -38,6 +38,9 @@ pub struct Placement {
     pub past: Vec<ContainerId>,
     /// The CPU and memory that it needs to run.
     pub claim: Resources,
+    /// The bytes of memory that it is measured to need, or that its predecessor was. 0 if that is unknown.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub estimate: u64,
     /// The generic resources that it needs to run.
     #[serde(default, skip_serializing_if = "Counts::is_empty")]
     pub generic: Counts,

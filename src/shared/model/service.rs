@@ -310,6 +310,9 @@ pub struct Task {
     /// The request of its placement, once it has a node. The placement is gone once the container is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
+    /// The [estimate](crate::Placement::estimate) that its placement had when the task ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub estimate: Option<u64>,
     /// Set if the task exists because of a node loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved: Option<TaskMove>,

@@ -55,8 +55,10 @@ impl Containers {
                 Err(Unplaceable::no_image(&input.wanted.image).into())
             }
             Ok(Admission::Wait) if may_wait => return Err(Error::Queued),
-            Ok(Admission::Wait) => Err(self.give_up(&input, ticket)),
-            Ok(Admission::Bypass) => {
+            Ok(Admission::Wait) if !self.lacks_only_measured_memory(&input) => {
+                Err(self.give_up(&input, ticket))
+            }
+            Ok(Admission::Wait | Admission::Bypass) => {
                 input.ticket = None;
                 self.create_now(&input, term, 0).await
             }
@@ -137,6 +139,12 @@ impl Containers {
                 })
             })
         }))
+    }
+
+    /// Returns true if a create would fit by its reservations. An estimate may delay it, but not make it fail.
+    fn lacks_only_measured_memory(&self, input: &CreateInput<'_>) -> bool {
+        let placed = self.place(input, &BTreeSet::new());
+        matches!(placed, Err(Error::Unplaceable(Unplaceable::NoNode(why))) if why.is_for_usage())
     }
 
     fn give_up(&self, input: &CreateInput<'_>, ticket: Ticket) -> Error {

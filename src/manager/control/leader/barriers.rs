@@ -52,10 +52,7 @@ impl Core {
             term_age: &|| flotilla_runtime::clock::instant().duration_since(term.began),
             is_busy: &|request| term.containers.busy.contains(&request),
             was_tried: &|node, job| term.reconciler.attempts.lock().was_tried(node, job),
-            lacks_capacity: &|service, task| {
-                let tasks = unschedulable.get(&service);
-                tasks.is_some_and(|tasks| tasks.contains(&task))
-            },
+            lacks_capacity: &|service, task| unschedulable.get(&service)?.get(&task).copied(),
             in_use: &in_use,
             stale_tags: &stale_tags,
         };

@@ -32,8 +32,9 @@ use crate::rescheduling::rebalance::AutoRebalance;
 use crate::rescheduling::volume_moves::collection::HelperCollection;
 use crate::volumes::holders::Holders;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Deploys, Disks, History, Images, LocalIngress, Networks,
-    Nodes, Projects, Protector, Rescheduler, Services, StateSource, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Deploys, Disks, Estimates, History, Images,
+    LocalIngress, Networks, Nodes, Projects, Protector, Rescheduler, Services, StateSource,
+    Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.
@@ -51,6 +52,8 @@ pub struct Manager {
     pub history: Arc<History>,
     /// Measures disks and collects unused images.
     pub disks: Arc<Disks>,
+    /// Estimates the memory that containers need.
+    pub estimates: Arc<Estimates>,
     /// Retires containers that were removed, replaced or superseded.
     pub cleanup: Arc<Cleanup>,
     /// Manages networks and overlay switches.
@@ -120,6 +123,7 @@ impl Manager {
         let protector = Protector::new(&core, &volumes, &files, &rescheduler, state_source);
         Arc::new(Self {
             metrics: Arc::clone(&core.metrics),
+            estimates: Estimates::new(&core),
             core,
             nodes,
             images,
@@ -140,13 +144,17 @@ impl Manager {
         })
     }
 
-    /// Starts the tasks that store the history and check disks.
+    /// Starts the tasks that store the history, check disks and measure new containers.
     pub fn start_monitoring(&self) {
         let tasks = &self.core.tasks;
         self.core.is_monitoring.store(true, Ordering::Relaxed);
         tasks.spawn_until_stopped(info_span!("history"), Arc::clone(&self.history).derive());
         tasks.spawn_until_stopped(info_span!("history"), Arc::clone(&self.history).maintain());
         tasks.spawn_until_stopped(info_span!("disks"), Arc::clone(&self.disks).maintain());
+        tasks.spawn_until_stopped(
+            info_span!("estimates"),
+            Arc::clone(&self.estimates).maintain(),
+        );
     }
 
     /// Begins a term of leadership. Ends the previous one.

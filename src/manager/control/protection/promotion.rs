@@ -42,6 +42,8 @@ struct Candidate {
     to: NodeId,
     /// The operator accepts damaged copies.
     may_be_damaged: bool,
+    /// An operator has asked for the promotion.
+    is_manual: bool,
 }
 
 impl Protector {
@@ -64,7 +66,7 @@ impl Protector {
             failover::complete_copy(view, statuses, &volume)
         })
         .map_err(Error::conflict)?;
-        let mut candidate = self.candidate(&term, name).await?;
+        let mut candidate = self.candidate(&term, name, true).await?;
         candidate.may_be_damaged = options.force;
         if options.dry_run {
             return self.describe(&term, &candidate);
@@ -130,7 +132,7 @@ impl Protector {
 
     /// Promotes the copy of a volume whose node is lost, without an operator.
     pub(super) async fn fail_over(&self, term: &Term, name: &str) -> Result<(), Error> {
-        let candidate = self.candidate(term, name).await?;
+        let candidate = self.candidate(term, name, false).await?;
         let volumes = &candidate.group.volumes;
         // Each volume of the group is due, and the first one acts for all.
         if volumes
@@ -151,19 +153,26 @@ impl Protector {
             .map(drop)
     }
 
-    async fn candidate(&self, term: &Term, name: &str) -> Result<Candidate, Error> {
+    async fn candidate(
+        &self,
+        term: &Term,
+        name: &str,
+        is_manual: bool,
+    ) -> Result<Candidate, Error> {
         let cluster = self.core.cluster();
         let from = primary_of(&cluster, &*record(&cluster, name)?)?;
         let plan = self
             .rescheduler
             .node_loss_plan(from, MoveReason::Lost)
-            .await;
+            .await
+            .manual(is_manual);
         let (group, to) = self.group_of(term, &cluster, &plan, name)?;
         Ok(Candidate {
             group,
             from,
             to,
             may_be_damaged: false,
+            is_manual,
         })
     }
 
@@ -316,7 +325,7 @@ impl Protector {
         let from = candidate.from;
         let volumes = &candidate.group.volumes;
         let specs = self.rescheduler.specs_on(from).await;
-        let plan = loss_plan(from, MoveReason::Lost, &specs);
+        let plan = loss_plan(from, MoveReason::Lost, &specs).manual(candidate.is_manual);
         // The standby may be about to remove an earlier volume with one of these names.
         let _guard = self.volumes.lock_for_creation(candidate.to).await;
         let decide = |cluster: &Arc<Cluster>| {

@@ -12,10 +12,11 @@ mod task_containers;
 mod task_files;
 mod task_placement;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::{ServiceId, TaskId};
+use flotilla_planner::reconcile::Shortage;
 use flotilla_runtime::KeyedLock;
 use parking_lot::Mutex;
 
@@ -39,7 +40,7 @@ pub struct Services {
 #[derive(Debug, Default)]
 pub(crate) struct ServiceState {
     /// The tasks for which no node had capacity when they were last tried.
-    pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
+    pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeMap<TaskId, Shortage>>>,
     /// The latest pull of each tag that services use.
     pub(crate) tag_pulls: tag_pulls::TagPulls,
     /// The version of each service in an update whose image has been sent ahead.

@@ -10,7 +10,7 @@
 //! **Invariant**: a task gets its node in the same commit as its container is reserved there, by the rules for any
 //! other container.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use api_compat::protocol::query::Query;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{BlobId, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
 use flotilla_planner::access::redaction::redact_error;
-use flotilla_planner::reconcile::failed_task;
+use flotilla_planner::reconcile::{Shortage, failed_task};
 use flotilla_planner::scheduler::{
     Obstacle, Refusal, ScaleUpSimulation, Unplaceable, Waiting, placement_delay,
 };
@@ -51,7 +51,7 @@ enum PlacementOutcome {
     /// The task has a node, or no longer needs one.
     Placed,
     /// No node has capacity for it, but its predecessor would free enough if it has one.
-    NoCapacity,
+    NoCapacity(Shortage),
     /// The attempt failed.
     Later,
 }
@@ -68,10 +68,12 @@ enum NotPlaced {
 
 impl Term {
     /// Records the tasks of a service that fit on no node. Returns true if any is new.
-    fn set_unschedulable(&self, service: ServiceId, tasks: BTreeSet<TaskId>) -> bool {
+    fn set_unschedulable(&self, service: ServiceId, tasks: BTreeMap<TaskId, Shortage>) -> bool {
         let mut all = self.services.unschedulable.lock();
         let before = all.remove(&service).unwrap_or_default();
-        let has_new_tasks = !tasks.is_subset(&before);
+        let has_new_tasks = tasks
+            .iter()
+            .any(|(task, why)| before.get(task) != Some(why));
         if !tasks.is_empty() {
             all.insert(service, tasks);
         }
@@ -101,11 +103,11 @@ impl Services {
             let all_placed = tried
                 .iter()
                 .all(|(_, tried)| *tried == PlacementOutcome::Placed);
-            let unschedulable = tried
-                .into_iter()
-                .filter(|(_, tried)| *tried == PlacementOutcome::NoCapacity);
-            let has_new_tasks =
-                term.set_unschedulable(service, unschedulable.map(|(task, _)| task).collect());
+            let unschedulable = tried.into_iter().filter_map(|(task, tried)| match tried {
+                PlacementOutcome::NoCapacity(why) => Some((task, why)),
+                PlacementOutcome::Placed | PlacementOutcome::Later => None,
+            });
+            let has_new_tasks = term.set_unschedulable(service, unschedulable.collect());
             let elapsed = clock::instant().duration_since(begun);
             Some(placement_delay(all_placed, has_new_tasks, elapsed))
         });
@@ -143,17 +145,20 @@ impl Services {
                     let volumes = Vec::from_iter(mounts.map(|it| it.source.as_str()));
                     self.volumes.free_names(term, &volumes).await;
                 }
-                let lacks_capacity = match error {
-                    Error::Unplaceable(Unplaceable::NoNode(why)) => why.is_for_other_containers(),
-                    error => matches!(
-                        error,
-                        Error::Refused(flotilla_state::Refusal::OverQuota { .. })
-                    ),
+                let shortage = match error {
+                    Error::Unplaceable(Unplaceable::NoNode(why)) if why.is_for_usage() => {
+                        Some(Shortage::Measured)
+                    }
+                    Error::Unplaceable(Unplaceable::NoNode(why)) => {
+                        why.is_for_other_containers().then_some(Shortage::Reserved)
+                    }
+                    Error::Refused(flotilla_state::Refusal::OverQuota { .. }) => {
+                        Some(Shortage::Reserved)
+                    }
+                    _ => None,
                 };
-                match lacks_capacity && self.is_worth_evicting(term, &waiting) {
-                    true => PlacementOutcome::NoCapacity,
-                    false => PlacementOutcome::Later,
-                }
+                let shortage = shortage.filter(|_| self.is_worth_evicting(term, &waiting));
+                shortage.map_or(PlacementOutcome::Later, PlacementOutcome::NoCapacity)
             }
         }
     }

@@ -16,6 +16,8 @@ pub struct Reading {
     pub cpu_time_nanos: u64,
     /// Memory as in `docker stats`: excluding the reclaimable file cache.
     pub memory_bytes: u64,
+    /// The memory that the kernel cannot reclaim. A database's active file cache fills whatever its host has free.
+    pub needed_bytes: u64,
     /// The bytes read from and written to block devices since its start.
     pub disk_bytes: [u64; 2],
     /// The bytes received and sent since its start.
@@ -78,6 +80,9 @@ struct Cache {
     total_inactive_file: Option<u64>,
     /// The file cache with cgroup v2.
     inactive_file: Option<u64>,
+    total_active_file: Option<u64>,
+    active_file: Option<u64>,
+    slab_reclaimable: Option<u64>,
 }
 
 impl Reading {
@@ -86,6 +91,9 @@ impl Reading {
         let all: Stats = serde_json::from_slice(body).ok()?;
         let Memory { usage, stats } = all.memory_stats;
         let cache = stats.total_inactive_file.or(stats.inactive_file);
+        let memory_bytes = usage.checked_sub(cache.unwrap_or(0)).unwrap_or(usage);
+        let active = stats.total_active_file.or(stats.active_file).unwrap_or(0);
+        let reclaimable = active.saturating_add(stats.slab_reclaimable.unwrap_or(0));
         let transfers = all
             .blkio_stats
             .io_service_bytes_recursive
@@ -107,7 +115,8 @@ impl Reading {
             network_bytes: all.networks.unwrap_or_default().values().fold([0; 2], add),
             at: all.read,
             cpu_time_nanos: all.cpu_stats.cpu_usage.total_usage,
-            memory_bytes: usage.checked_sub(cache.unwrap_or(0)).unwrap_or(usage),
+            memory_bytes,
+            needed_bytes: memory_bytes.saturating_sub(reclaimable),
         })
     }
 
@@ -142,6 +151,25 @@ mod tests {
         check(r#"{"usage":100,"stats":{"inactive_file":130}}"#, 100);
         check(r#"{"usage":100}"#, 100);
         check("{}", 0);
+    }
+
+    #[test]
+    fn needed_memory_excludes_all_that_is_reclaimable() {
+        for (stats, bytes) in [
+            (
+                r#""inactive_file":30,"active_file":20,"slab_reclaimable":5"#,
+                45,
+            ),
+            (
+                r#""total_inactive_file":30,"total_active_file":20,"active_file":1"#,
+                50,
+            ),
+            (r#""active_file":200"#, 0),
+            ("", 100),
+        ] {
+            let memory = format!(r#"{{"usage":100,"stats":{{{stats}}}}}"#);
+            assert_eq!(reading(0, 0, &memory).needed_bytes, bytes, "{stats}");
+        }
     }
 
     #[test]

@@ -151,6 +151,7 @@ mod tests {
                 at: Timestamp::from_second(second.into()).unwrap(),
                 cpu_time_nanos: 7 * u64::from(second),
                 memory_bytes: 100,
+                needed_bytes: 100,
             };
             samples.expire(&running, now);
             for due in samples.due(&running, now) {

@@ -125,6 +125,7 @@ impl Alerter {
             managers: managers.map(Into::into).collect(),
             without_headroom: memory.without_headroom.clone(),
             pending: self.pending(&cluster),
+            memory: self.manager.estimates.latest(),
             oom_kills: self.fleet.inventory.oom_kills.all(),
             volumes: self.manager.protector.list(true),
             certificates: memory.certificates.values().cloned().collect(),

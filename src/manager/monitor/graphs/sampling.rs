@@ -1,4 +1,5 @@
-//! Reads the counters of all running containers and of the ingress, and turns them into a frame.
+//! Reads the counters of all running containers and of the ingress, and turns them into a frame. The estimates of
+//! memory use the same readings.
 //!
 //! **Invariant**: at most 100 containers are read per second. A larger cluster gets fewer frames, not more load.
 
@@ -108,7 +109,11 @@ impl Graphs {
         let sample_node = |host: Arc<Host>| async move {
             let before = containers.lock().remove(&host.info.id).unwrap_or_default();
             let now = self.sample_node(&host, &before, pause, shared).await;
+            let needed = Vec::from_iter(now.iter().map(|(id, it)| (*id, it.needed_bytes)));
             containers.lock().insert(host.info.id, now);
+            if let Err(error) = self.manager.estimates.record(host.info.id, &needed).await {
+                tracing::debug!(node = %host.info.name, %error, "failed to commit estimates of memory");
+            }
         };
         stream::iter(hosts)
             .for_each_concurrent(CONCURRENT_NODES, sample_node)

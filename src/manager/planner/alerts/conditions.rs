@@ -8,14 +8,17 @@ use flotilla_model::admin_api::{Manager, ManagerRole, VolumeStatus};
 use flotilla_model::inventory::{OomKill, RunState};
 use flotilla_model::monitoring_settings::DISK_LIMIT_PERCENT;
 use flotilla_model::parse::age;
-use flotilla_model::{NodeId, NodeStatus, Service, ServiceId, ServiceRecovery, UpdateState};
+use flotilla_model::resources::Memory;
+use flotilla_model::{
+    ContainerId, NodeId, NodeStatus, Service, ServiceId, ServiceRecovery, UpdateState,
+};
 use flotilla_state::protection;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
     BACKUP_STALE, CERTIFICATE_EXPIRING, CONTAINER_LOOP, CRASH_LOOP, Condition, DISK_FILLING,
-    FILES_LEFT_BEHIND, KEYS_EXPOSED, MANAGER_ISOLATED, NO_HEADROOM, NODE_LOST, OOM_KILL,
-    QUORUM_AT_RISK, REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, SERVICE_PAUSED,
+    FILES_LEFT_BEHIND, KEYS_EXPOSED, MANAGER_ISOLATED, MEMORY_PRESSURE, NO_HEADROOM, NODE_LOST,
+    OOM_KILL, QUORUM_AT_RISK, REPLICA_STALE, RESTORE_UNCONFIRMED, ROLLBACK, Rule, SERVICE_PAUSED,
     STATE_NOT_SAVED, TASK_PENDING, UPDATE_PAUSED, VOLUME_PROBLEM,
 };
 use crate::access::suspension;
@@ -25,6 +28,10 @@ use crate::view::View;
 const EVENT_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 /// A disk alert begins this many percentage points below the limit for new work.
 const DISK_MARGIN_PERCENT: u8 = 5;
+/// A node is short of memory once its containers need this share of it.
+const MEMORY_LIMIT_PERCENT: u64 = 90;
+/// The number of containers that such an alert names.
+const LARGEST_USERS: usize = 3;
 /// How long a backup may take, besides its interval.
 const BACKUP_GRACE: Duration = Duration::from_mins(15);
 /// The same for a backup at fixed times.
@@ -40,6 +47,8 @@ pub struct Facts {
     pub without_headroom: Vec<NodeId>,
     /// Why the tasks of services have no node.
     pub pending: BTreeMap<ServiceId, String>,
+    /// The bytes that the running containers of each node need now.
+    pub memory: BTreeMap<NodeId, Vec<(ContainerId, u64)>>,
     /// The latest out-of-memory kills.
     pub oom_kills: Vec<OomKill>,
     /// The protected volumes.
@@ -70,6 +79,9 @@ pub fn conditions(view: &View<'_>, facts: &Facts) -> Vec<Condition> {
     };
     findings.managers(&facts.managers);
     findings.nodes(&facts.without_headroom);
+    for (node, containers) in &facts.memory {
+        findings.memory(*node, containers);
+    }
     for service in view.cluster.services() {
         findings.service(service, facts.pending.get(&service.id));
         findings.recovery(service);
@@ -190,6 +202,39 @@ impl Findings<'_> {
                 &message,
             );
         }
+    }
+
+    fn memory(&mut self, node: NodeId, containers: &[(ContainerId, u64)]) {
+        let view = self.view;
+        let Some(node) = view.cluster.node(node).filter(|it| !it.is_down()) else {
+            return;
+        };
+        let machine = node
+            .engine
+            .as_ref()
+            .map_or(0, |it| it.capacity.memory_bytes);
+        let limit = machine.saturating_sub(view.policy().reserve.memory_bytes);
+        let used = (containers.iter()).fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
+        if used == 0 || used < limit / 100 * MEMORY_LIMIT_PERCENT {
+            return;
+        }
+        let mut largest = containers.to_vec();
+        largest.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        let largest = largest.iter().filter_map(|(id, bytes)| {
+            Some(format!(
+                "{} ({})",
+                view.inventory.get(id)?.name(),
+                Memory(*bytes)
+            ))
+        });
+        let message = format!(
+            "node {} is short of memory: its containers use {} of {}, above all {}",
+            node.name,
+            Memory(used),
+            Memory(limit),
+            Vec::from_iter(largest.take(LARGEST_USERS)).join(", ")
+        );
+        self.add(MEMORY_PRESSURE, ("node", node.name.as_str()), &message);
     }
 
     fn service(&mut self, service: &Service, pending: Option<&String>) {

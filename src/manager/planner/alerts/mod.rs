@@ -58,6 +58,7 @@ const CRASH_LOOP: Rule = rule("CrashLoop", true, 0, 5);
 /// A container is seen as restarting only between its runs.
 const CONTAINER_LOOP: Rule = rule("CrashLoop", true, 10, 60);
 const OOM_KILL: Rule = rule("OomKill", false, 0, 0);
+const MEMORY_PRESSURE: Rule = rule("MemoryPressure", true, 0, 120);
 const FILES_LEFT_BEHIND: Rule = rule("FilesLeftBehind", false, 0, 0);
 const ROLLBACK: Rule = rule("Rollback", false, 0, 0);
 const UPDATE_PAUSED: Rule = rule("UpdatePaused", true, 0, 0);

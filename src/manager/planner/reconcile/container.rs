@@ -615,6 +615,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
             node,
             owner: Owner::Plain,
             claim: view.policy().claim(details.claim),
+            estimate: 0,
             generic: scheduler::generic_claim(view, &details.generic, node),
             ports: details.exposed.iter().copied().map(exposed_claim).collect(),
             networks: networks.filter(|id| may_join(view, *id, node)).collect(),

@@ -179,13 +179,22 @@ pub struct Progress<'a> {
     /// Returns true if a job has been tried since the node came back.
     pub was_tried: &'a dyn Fn(NodeId, &Job) -> bool,
     /// Returns true if the last attempt to place the task found no capacity.
-    pub lacks_capacity: &'a dyn Fn(ServiceId, TaskId) -> bool,
+    pub lacks_capacity: &'a dyn Fn(ServiceId, TaskId) -> Option<Shortage>,
     /// Superseded containers that clients have started to look at their data.
     pub in_use: &'a BTreeSet<ContainerId>,
     /// Tags that may still point at their former images on some nodes.
     pub stale_tags: &'a BTreeSet<StaleTag>,
     /// Returns how long this manager has been the leader.
     pub term_age: &'a dyn Fn() -> Duration,
+}
+
+/// Why a task fits on no node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shortage {
+    /// Others have reserved what it requests.
+    Reserved,
+    /// Its requests fit, but the memory is in use.
+    Measured,
 }
 
 /// Returns the actions for one object. Omits jobs for unreachable nodes, whose objects are reconciled when they return.

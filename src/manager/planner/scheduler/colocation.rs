@@ -16,7 +16,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::project_members::{REPLICA_NUMBER, Role, anchor_nodes, companion_nodes};
-use super::{Pin, Scheduler};
+use super::{CreateInput, Pin, Scheduler};
 use crate::view::{Joins, View, networks, project_of};
 
 /// Lifetime of a lookup. Clients pull images between the lookup and the first create.
@@ -119,15 +119,21 @@ fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
 }
 
 impl Scheduler {
+    /// Suggests nodes for a container of a Compose project.
+    pub(super) fn project_hint(
+        &self,
+        view: &View<'_>,
+        input: &CreateInput<'_>,
+        joins: &Joins,
+    ) -> Option<Pin> {
+        self.colocation_hint(view, input.wanted, joins)
+            .or_else(|| self.volume_hint(view, input))
+    }
+
     /// Suggests nodes for a container that joins an unbound network or follows its project: first those of its group's
     /// networks, since a later container may join several of them, then those of the group's volumes, of what the group
     /// shares with others, and of its members. Without an unbound network, an anchor that needs the container comes first.
-    pub(super) fn colocation_hint(
-        &self,
-        view: &View<'_>,
-        wanted: &Create<'_>,
-        joins: &Joins,
-    ) -> Option<Pin> {
+    fn colocation_hint(&self, view: &View<'_>, wanted: &Create<'_>, joins: &Joins) -> Option<Pin> {
         let unbound: Vec<_> = joins
             .ids()
             .into_iter()

@@ -45,6 +45,10 @@ pub struct CreateInput<'a> {
     pub paths_must_exist: bool,
     /// A node with a full disk may be chosen.
     pub tolerates_full_disk: bool,
+    /// For a task: the estimate that it inherits.
+    pub estimate: Option<u64>,
+    /// See [`Request::needs_room`](super::Request::needs_room).
+    pub needs_room: bool,
     /// The query parameters except the name.
     pub query: Query,
     /// The client's API version.
@@ -83,6 +87,8 @@ impl<'a> CreateInput<'a> {
             body: &[],
             paths_must_exist: false,
             tolerates_full_disk: false,
+            estimate: None,
+            needs_room: false,
             query: Query::default(),
             version: ApiVersion::MAX,
             caller,

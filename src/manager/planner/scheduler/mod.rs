@@ -156,6 +156,7 @@ fn broken(request: &Request, candidate: &Candidate) -> usize {
 fn passes(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> bool {
     filters::ready::passes(candidate)
         && filters::resources::passes(request, candidate)
+        && filters::memory::passes(request, candidate)
         && filters::generic::passes(request, candidate)
         && filters::platform::passes(request, candidate)
         && filters::features::passes(request, candidate)
@@ -181,6 +182,7 @@ fn reason(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> Op
         .or_else(|| filters::slots::reason(candidate))
         .or_else(|| filters::generic::reason(request, candidate))
         .or_else(|| filters::resources::reason(request, candidate))
+        .or_else(|| filters::memory::reason(request, candidate))
         .or_else(|| filters::disk::reason(request, candidate))
         .or_else(|| filters::image::reason(request, candidate, sources))
 }

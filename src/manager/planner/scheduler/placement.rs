@@ -81,6 +81,7 @@ impl Choice {
             node: self.node,
             owner: Owner::Plain,
             claim: view.claim(wanted),
+            estimate: view.estimate(input),
             generic: scheduler::generic_claim(view, &wanted.generic, self.node),
             ports: self.ports.clone(),
             ingress: self.ingress.clone(),
@@ -195,9 +196,7 @@ impl Scheduler {
         let joins = view.joins(input.wanted);
         let replaced = view.displaced(input);
         let request = self.request(view, input, image, &joins, random)?;
-        let colocation = self
-            .colocation_hint(view, input.wanted, &joins)
-            .or_else(|| self.volume_hint(view, input.wanted));
+        let colocation = self.project_hint(view, input, &joins);
         self.nodes
             .for_request(view, &request, image, replaced.as_deref());
         let mut refusal = None;
@@ -299,12 +298,15 @@ impl Scheduler {
         restrictions.extend(
             image.and_then(|image| scheduler::image_stores::pin(view, &input.wanted.image, image)),
         );
+        let claim = view.claim(input.wanted);
         Ok(Request {
+            claim,
+            measured: view.cluster.measured(claim, view.estimate(input)),
+            needs_room: input.needs_room || input.keeps_replaced || input.ticket.is_some(),
             image_bytes: image.map_or(0, |image| image.size),
             tolerates_full_disk: input.tolerates_full_disk
                 || replaced.is_some()
                 || dependencies.iter().any(|pin| pin.nodes.len() == 1),
-            claim: view.claim(input.wanted),
             generic: view.cluster.tracked_resources(input.wanted.generic.clone()),
             ports: claims.iter().map(|claim| claim.port).collect(),
             image: input.wanted.image.to_string(),

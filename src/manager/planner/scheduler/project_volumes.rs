@@ -5,19 +5,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::json::view::View as Json;
 use flotilla_model::inventory::Container;
 use flotilla_model::{VolumeKind, VolumeLocation};
 
-use super::{Pin, Scheduler};
+use super::strategies::spread::NOMINAL_REQUEST;
+use super::{CreateInput, Pin, Scheduler};
 use crate::view::{View, project_of};
 
 impl Scheduler {
-    /// Suggests the node with most of the project's volumes, for a container that is the first to mount another one.
-    pub(super) fn volume_hint(&self, view: &View<'_>, wanted: &Create<'_>) -> Option<Pin> {
-        wanted.volumes.first()?;
+    /// Suggests the node with most of the project's volumes, for a container that is the first to mount another one. The
+    /// user's own preferences come first.
+    pub(super) fn volume_hint(&self, view: &View<'_>, input: &CreateInput<'_>) -> Option<Pin> {
+        let wanted = input.wanted;
+        if wanted.volumes.is_empty()
+            || input.policies.constraints.iter().any(|it| it.is_soft())
+            || input.policies.affinities.iter().any(|it| it.is_soft())
+        {
+            return None;
+        }
         let project = project_of(wanted)?;
         let mut counts = BTreeMap::new();
         let mut targets = BTreeSet::new();
@@ -33,7 +40,9 @@ impl Scheduler {
             }
         }
         let (node, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-        let follows = !targets.is_empty() && !self.has_peer(view, project, &wanted.image, &targets);
+        let follows = !targets.is_empty()
+            && view.available(node).memory_bytes >= NOMINAL_REQUEST.memory_bytes
+            && !self.has_peer(view, project, &wanted.image, &targets);
         follows.then(|| Pin {
             nodes: BTreeSet::from([node]),
             why: "the other volumes of its project".to_owned(),

@@ -126,7 +126,7 @@ impl Hold {
             .filter(|(node, _)| covers(view.policy().allocatable(node.capacity()), resources))
             .collect();
         let free = |reason: &Reason| {
-            if let Reason::Lacks(short) = reason {
+            if let Reason::Lacks(short) | Reason::MemoryInUse(short) = reason {
                 short.free.saturating_mul(1000) / short.need.max(1)
             } else {
                 0
@@ -178,7 +178,7 @@ impl Queue {
             since: now.checked_sub(ticket.waited).unwrap_or(now),
             expires: now + LEASE,
             attempt: input.request,
-            resources: view.claim(input.wanted),
+            resources: view.demand(input),
             has_generic: !input.wanted.generic.is_empty(),
             hold: Hold::default(),
         });
@@ -305,6 +305,6 @@ fn is_full(reason: &Reason) -> bool {
             Amount::All => true,
         });
     }
-    matches!(reason, Reason::Lacks(short) if short.need <= short.of)
+    matches!(reason, Reason::Lacks(short) | Reason::MemoryInUse(short) if short.need <= short.of)
         || matches!(reason, Reason::Slots { slots: 1.. })
 }

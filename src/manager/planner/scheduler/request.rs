@@ -5,13 +5,18 @@ use std::collections::BTreeSet;
 use api_compat::containers::features::Feature;
 use api_compat::extensions::constraint::Constraint;
 use flotilla_model::generic::GenericRequests;
-use flotilla_model::{NodeId, Platform, PublishedPort, Resources, Strategy};
+use flotilla_model::{Measured, NodeId, Platform, PublishedPort, Resources, Strategy};
 
 /// The requirements of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Request {
     /// The CPU and memory that the container needs.
     pub claim: Resources,
+    /// The memory that it is expected to use. The default for one that will not run.
+    pub measured: Measured,
+    /// A node is excluded if measured usage leaves too little memory. Otherwise it only ranks last. This is for work that
+    /// Flotilla moves or adds by itself, or that can wait.
+    pub needs_room: bool,
     /// The generic resources that the container needs. Resources that no node reports are left out.
     pub generic: GenericRequests,
     /// Host ports that must be free on the node.
@@ -39,6 +44,13 @@ pub struct Request {
     pub strategy: Strategy,
     /// The caller's seed for the random strategy.
     pub seed: u64,
+}
+
+impl Request {
+    /// Returns the larger of the reservation and the estimate.
+    pub fn demand(&self) -> Resources {
+        self.measured.demand(self.claim)
+    }
 }
 
 /// An affinity, with the nodes that have a match.

@@ -245,6 +245,7 @@ mod tests {
                     node: node(2),
                     owner: Owner::Plain,
                     claim: Resources::ZERO,
+                    estimate: 0,
                     generic: Counts::default(),
                     ports: Vec::new(),
                     networks: Vec::new(),

@@ -75,6 +75,7 @@ pub fn reservation(
         node: node(on),
         owner: Owner::Plain,
         claim: Resources::ZERO,
+        estimate: 0,
         generic: Counts::default(),
         ports: Vec::new(),
         networks: networks.iter().copied().map(network).collect(),

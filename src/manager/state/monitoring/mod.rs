@@ -69,6 +69,8 @@ pub enum MonitoringStep {
 pub(crate) struct Monitoring {
     disks: OrdMap<NodeId, Arc<DiskStatus>>,
     images: OrdMap<NodeId, Arc<ImageRecords>>,
+    /// The estimated memory of each node's containers that have no placement.
+    unmanaged_memory: OrdMap<NodeId, u64>,
     history: Arc<History>,
     last_batch: Option<RequestId>,
     decisions: Vector<Arc<StoredDecision>>,
@@ -84,6 +86,8 @@ pub(crate) struct Monitoring {
 pub(crate) struct StoredMonitoring {
     disks: Vec<(NodeId, DiskStatus)>,
     images: Vec<(NodeId, ImageRecords)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unmanaged_memory: Vec<(NodeId, u64)>,
     history: Vec<Entry>,
     last_batch: Option<RequestId>,
     decisions: Vec<StoredDecision>,
@@ -97,6 +101,12 @@ impl Cluster {
     pub fn disks(&self, node: NodeId) -> Option<&DiskStatus> {
         self.policy().monitoring.disk_check_interval?;
         self.monitoring.disks.get(&node).map(Arc::as_ref)
+    }
+
+    /// Returns the estimated memory of a node's containers that have no placement, in bytes.
+    pub fn unmanaged_memory(&self, node: NodeId) -> u64 {
+        let known = self.monitoring.unmanaged_memory.get(&node);
+        known.copied().unwrap_or_default()
     }
 
     /// Returns the disk that keeps a node from taking new work.
@@ -149,18 +159,29 @@ pub(crate) fn step(cluster: &mut Cluster, step: MonitoringStep) -> Change {
     Change::Monitoring
 }
 
+pub(crate) fn set_unmanaged_memory(cluster: &mut Cluster, node: NodeId, bytes: u64) {
+    if cluster.nodes.contains_key(&node) {
+        let records = Arc::make_mut(&mut cluster.monitoring);
+        records.unmanaged_memory.insert(node, bytes);
+    }
+}
+
 pub(crate) fn forget_node(cluster: &mut Cluster, node: NodeId) {
     let records = Arc::make_mut(&mut cluster.monitoring);
     records.disks.remove(&node);
     records.images.remove(&node);
+    records.unmanaged_memory.remove(&node);
 }
 
-pub(crate) fn changed_disks(cluster: &Cluster, before: &Cluster) -> Vec<NodeId> {
-    if Arc::ptr_eq(&cluster.monitoring, &before.monitoring) {
+/// Returns the nodes whose disks or unmanaged memory differ from `before`.
+pub(crate) fn changed_nodes(cluster: &Cluster, before: &Cluster) -> Vec<NodeId> {
+    let (now, before) = (&cluster.monitoring, &before.monitoring);
+    if Arc::ptr_eq(now, before) {
         return Vec::new();
     }
-    let changed = before.monitoring.disks.diff(&cluster.monitoring.disks);
-    changed.map(|item| key(&item)).collect()
+    let disks = before.disks.diff(&now.disks).map(|item| key(&item));
+    let memory = before.unmanaged_memory.diff(&now.unmanaged_memory);
+    disks.chain(memory.map(|item| key(&item))).collect()
 }
 
 impl Monitoring {
@@ -175,6 +196,7 @@ impl Monitoring {
         (*self != Self::default()).then(|| StoredMonitoring {
             disks: pairs(&self.disks),
             images: pairs(&self.images),
+            unmanaged_memory: self.unmanaged_memory.clone().into_iter().collect(),
             history: self.history.oldest_first(),
             last_batch: self.last_batch,
             decisions: items(&self.decisions),
@@ -198,6 +220,7 @@ impl From<StoredMonitoring> for Monitoring {
         Self {
             disks: map(stored.disks),
             images: map(stored.images),
+            unmanaged_memory: stored.unmanaged_memory.into_iter().collect(),
             history: Arc::new(history),
             last_batch: stored.last_batch,
             decisions: stored.decisions.into_iter().map(Arc::new).collect(),

@@ -82,6 +82,7 @@ fn reservation(number: u8, name: &str, on: u8) -> Reservation {
         node: node(on),
         owner: Owner::Plain,
         claim: Resources::ZERO,
+        estimate: 0,
         generic: Counts::default(),
         ports: Vec::new(),
         networks: Vec::new(),

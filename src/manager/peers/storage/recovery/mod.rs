@@ -296,6 +296,7 @@ mod tests {
             node,
             owner: Owner::Plain,
             claim: Resources::ZERO,
+            estimate: 0,
             generic: Counts::default(),
             ports: Vec::new(),
             networks: Vec::new(),

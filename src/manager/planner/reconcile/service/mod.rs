@@ -63,7 +63,7 @@ struct ObservedTask<'a> {
     task: &'a Task,
     observation: TaskObservation,
     /// The last attempt to place it found no capacity.
-    lacks_capacity: bool,
+    lacks_capacity: Option<super::Shortage>,
     /// Its container has a reservation: it has not been seen to end.
     holds_resources: bool,
 }

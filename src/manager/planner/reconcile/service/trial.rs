@@ -162,7 +162,7 @@ fn has_candidate(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask
     let is_candidate = |seen: &ObservedTask<'_>| {
         seen.is_live()
             && context.is_current(seen.task)
-            && !(seen.lacks_capacity && tasks.len() == 1)
+            && !(seen.lacks_capacity.is_some() && tasks.len() == 1)
     };
     is_available(context, slot, tasks) && tasks.iter().any(is_candidate)
 }

@@ -16,6 +16,7 @@ use flotilla_state::{Command, ServiceChange, TaskStep};
 use super::{
     NextSteps, ObservedTask, ServiceContext, after, failover, restarts, termination, trial,
 };
+use crate::reconcile::Shortage;
 use crate::view::{TaskObservation, services};
 
 /// The delay before a task is stopped to free capacity for its successor. A new leader finds no capacity until the
@@ -259,20 +260,21 @@ fn retire_former(
 }
 
 /// Returns true if the task can start as soon as its predecessors stop: its container exists, or it needs their
-/// capacity.
+/// capacity. An update that starts first stops them only if both versions would exhaust the memory.
 fn is_next(
     context: &ServiceContext<'_>,
     seen: &ObservedTask<'_>,
     former: &[ObservedTask<'_>],
     next: &mut NextSteps,
 ) -> bool {
-    if !stops_first(context, former) {
+    let is_too_large = seen.lacks_capacity == Some(Shortage::Measured) && seen.task.is_waiting();
+    if !stops_first(context, former) && !is_too_large {
         return false;
     }
     let task = seen.task;
     let due = match seen.observation == TaskObservation::Created {
         true => task.not_before,
-        false if seen.lacks_capacity && !is_moved(context, former) => task
+        false if seen.lacks_capacity.is_some() && !is_moved(context, former) => task
             .not_before
             .max(Some(after(task.created_at, EVICTION_DELAY))),
         false => return false,

@@ -107,11 +107,11 @@ pub(crate) fn shown(request: &Request, candidate: &Candidate) -> RankedNode {
             let summary = NodeSummary::of(candidate);
             let left = match request.strategy {
                 Strategy::Spread => spread::left(request, &summary),
-                Strategy::Binpack | Strategy::Random => summary.left(request.claim),
+                Strategy::Binpack | Strategy::Random => summary.left(request),
             };
             strategies::share(left, candidate.capacity) / (strategies::FULL_SHARE / 1000)
         },
-        free: candidate.free(),
+        free: candidate.available(),
         generic_capacity: {
             let names = request.generic.iter().map(|(name, _)| name);
             let left = names

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::admin_api::{self, Plan};
 use flotilla_model::generic::GenericRequests;
-use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
+use flotilla_model::{Measured, NodeId, PublishedPort, Resources, VolumeKind};
 
 use super::report::to_report;
 use crate::scheduler::affinities::PendingContainer;
@@ -26,6 +26,7 @@ use crate::view::{Image, Joins, View};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Added {
     claim: Resources,
+    measured: Measured,
     generic: GenericRequests,
     pub(crate) containers: u32,
     ports: Vec<TakenPort>,
@@ -79,7 +80,7 @@ impl Scheduler {
         let input = creates.input;
         let joins = view.joins(input.wanted);
         let mut request = self.request(view, input, creates.image, &joins, random)?;
-        let mut colocation = self.colocation_hint(view, input.wanted, &joins);
+        let mut colocation = self.project_hint(view, input, &joins);
         let mut network_pins = pins::network_pins(view, &joins);
         let mut ledger = self
             .nodes
@@ -146,7 +147,11 @@ fn planned_workload(
         is_task: false,
         shared_files: Vec::new(),
         name: name.to_owned(),
-        request: Request { ports, ..request },
+        request: Request {
+            ports,
+            needs_room: true,
+            ..request
+        },
         hints,
         affinities: input.policies.affinities.clone(),
         known_as: PendingContainer::new(input, name, node),
@@ -291,6 +296,7 @@ impl Added {
         };
         Self {
             claim: request.claim,
+            measured: request.measured,
             generic: request.generic.clone(),
             containers: 1,
             ports: request.ports.iter().map(taken).collect(),
@@ -299,6 +305,7 @@ impl Added {
 
     pub(crate) fn add(&mut self, more: Self) {
         self.claim = self.claim.saturating_add(more.claim);
+        self.measured = self.measured.saturating_add(more.measured);
         for (name, amount) in more.generic.iter() {
             self.generic.add(name, amount);
         }
@@ -308,6 +315,7 @@ impl Added {
 
     pub(crate) fn apply(&self, candidate: &mut Candidate) {
         candidate.claimed = candidate.claimed.saturating_add(self.claim);
+        candidate.measured = candidate.measured.saturating_add(self.measured);
         candidate.generic_capacity.take(&self.generic);
         candidate.containers += self.containers;
         candidate.taken.extend_from_slice(&self.ports);

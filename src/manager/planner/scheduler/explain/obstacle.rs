@@ -38,6 +38,7 @@ impl Incompatible {
             Reason::Pinned { why } => format!("remove the dependency on {why}"),
             Reason::Port { by, .. } => format!("publish another port, or stop {by}"),
             Reason::Lacks(short) => capacity_remedy(short),
+            Reason::MemoryInUse(_) => "stop other containers there, or add a node".to_owned(),
             Reason::LacksGeneric(shortfall) => {
                 format!("request less {}, or add some there", shortfall.name)
             }

@@ -33,11 +33,17 @@ impl Refusal {
             matches!(
                 unfit.reason,
                 Reason::Lacks(_)
+                    | Reason::MemoryInUse(_)
                     | Reason::LacksGeneric(_)
                     | Reason::Port { .. }
                     | Reason::Slots { .. }
             )
         })
+    }
+
+    /// Returns true if measured usage has excluded a node.
+    pub fn is_for_usage(&self) -> bool {
+        matches!(self, Self::NoNodeFits(unfit) if unfit.iter().any(|it| matches!(it.reason, Reason::MemoryInUse(_))))
     }
 
     /// Returns the nodes that fail only because of a port, with the containers that hold it. Returns `None` if there
@@ -128,6 +134,8 @@ pub enum Reason {
     },
     /// The node has too little free CPU or memory.
     Lacks(Shortfall),
+    /// The node's containers use the memory that is not reserved.
+    MemoryInUse(Shortfall),
     /// The node has too little of a generic resource, or none.
     LacksGeneric(GenericShortfall),
     /// A disk of the node is nearly full.
@@ -307,6 +315,7 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
             )
         }
         Reason::Lacks(short) => write!(f, " {lack} {} ({short})", short.kind),
+        Reason::MemoryInUse(short) => write!(f, " {lack} memory by measured usage ({short})"),
         Reason::LacksGeneric(shortfall) if many => {
             let GenericShortfall { name, need, left } = shortfall;
             match left {

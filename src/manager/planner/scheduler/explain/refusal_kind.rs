@@ -57,7 +57,7 @@ fn kind(reason: &Reason) -> &'static str {
         Reason::Slots { .. } => "slots",
         Reason::Port { .. } => "port",
         Reason::Lacks(lack) if lack.kind == Kind::Cpu => "cpu",
-        Reason::Lacks(_) => "memory",
+        Reason::Lacks(_) | Reason::MemoryInUse(_) => "memory",
         Reason::LacksGeneric(_) => "generic",
         Reason::DiskFull(_) | Reason::ImageTooLarge { .. } => "disk",
         Reason::Image { .. } => "image",

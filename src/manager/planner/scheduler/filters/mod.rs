@@ -6,6 +6,7 @@ pub(crate) mod disk;
 pub(crate) mod features;
 pub(crate) mod generic;
 pub(crate) mod image;
+pub(crate) mod memory;
 pub(crate) mod pinned;
 pub(crate) mod platform;
 pub(crate) mod ports;

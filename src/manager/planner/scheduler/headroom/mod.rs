@@ -99,8 +99,8 @@ impl Scheduler {
                     random,
                 )
             {
-                let mut headroom = FailoverHeadroom::new(view);
-                headroom.add(load_added_by(view, input, choice.node));
+                let mut headroom = FailoverHeadroom::new(view, Basis::Demand);
+                headroom.add(load_added_by(view, input, choice.node, Basis::Demand));
                 if headroom.at_risk(&mut self.survival).is_empty() {
                     return Some(choice);
                 }
@@ -112,7 +112,7 @@ impl Scheduler {
 
     /// Returns the nodes whose loss the cluster would not survive.
     pub(super) fn at_risk(&mut self, view: &View<'_>) -> Vec<NodeId> {
-        FailoverHeadroom::new(view).at_risk(&mut self.survival)
+        FailoverHeadroom::new(view, Basis::Demand).at_risk(&mut self.survival)
     }
 
     /// Returns those of `nodes` whose containers would not fit on the rest of the cluster. The scheduler is not needed for
@@ -122,7 +122,7 @@ impl Scheduler {
         nodes: &[NodeId],
         survival: &mut Survival,
     ) -> Vec<NodeId> {
-        let headroom = FailoverHeadroom::new(view);
+        let headroom = FailoverHeadroom::new(view, Basis::Demand);
         let is_checked = |node| nodes.contains(&node);
         survival.at_risk_among(&headroom.standbys, is_checked, |node| {
             headroom.loads_on(node)
@@ -131,7 +131,7 @@ impl Scheduler {
 
     /// Returns true if the cluster could lose any one node. It cannot lose its only one, even if that is empty.
     pub(super) fn can_lose_any(&mut self, view: &View<'_>) -> bool {
-        let headroom = FailoverHeadroom::new(view);
+        let headroom = FailoverHeadroom::new(view, Basis::Demand);
         let usable = headroom
             .standbys
             .iter()
@@ -152,7 +152,7 @@ impl Scheduler {
         self.check_load(
             view,
             input.caller.team.as_ref(),
-            load_added_by(view, input, node),
+            load_added_by(view, input, node, Basis::of_policy(view)),
         )
     }
 
@@ -167,13 +167,14 @@ impl Scheduler {
             return Ok(None);
         }
         let generic = view.cluster.tracked_resources((&placement.generic).into());
+        let basis = Basis::of_policy(view);
         let whole = Load {
-            amount: claim,
+            amount: basis.amount(view, claim, placement.estimate),
             generic,
         };
         let more = if placement.holds_resources {
             Load {
-                amount: claim.saturating_sub(placement.claim),
+                amount: whole.amount.saturating_sub(basis.of(view, placement)),
                 ..Load::default()
             }
         } else {
@@ -200,7 +201,7 @@ impl Scheduler {
             return Ok(None);
         }
         let node = added.node;
-        let mut headroom = FailoverHeadroom::new(view);
+        let mut headroom = FailoverHeadroom::new(view, Basis::of_policy(view));
         headroom.add(added);
         let at_risk = headroom.at_risk(&mut self.survival);
         enforce_policy(view, headroom.warning(team, node, &at_risk))
@@ -213,8 +214,45 @@ impl Scheduler {
         }
         Some(HeadroomDryRun {
             survival: self.survival.clone(),
-            headroom: FailoverHeadroom::new(view),
+            headroom: FailoverHeadroom::new(view, Basis::of_policy(view)),
         })
+    }
+}
+
+/// What a check counts of each container.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    Reservations,
+    Demand,
+}
+
+impl Basis {
+    /// Returns the basis for the setting `survive-node-loss`. An estimate must not get a request refused.
+    fn of_policy(view: &View<'_>) -> Self {
+        match view.policy().survive_node_loss {
+            SurviveNodeLoss::Refuse => Self::Reservations,
+            SurviveNodeLoss::Off | SurviveNodeLoss::Warn => Self::Demand,
+        }
+    }
+
+    fn amount(self, view: &View<'_>, claim: Resources, estimate: u64) -> Resources {
+        match self {
+            Self::Reservations => claim,
+            Self::Demand => view.cluster.measured(claim, estimate).demand(claim),
+        }
+    }
+
+    fn of(self, view: &View<'_>, placement: &Placement) -> Resources {
+        self.amount(view, placement.claim, placement.estimate)
+    }
+
+    /// Returns a number that changes with the amounts on a node.
+    fn digest(self, view: &View<'_>, node: NodeId) -> u64 {
+        let committed = view.cluster.totals(node).digest;
+        match self == Self::Demand && view.cluster.measures_usage() {
+            true => committed,
+            false => !committed,
+        }
     }
 }
 
@@ -229,10 +267,15 @@ fn enforce_policy(view: &View<'_>, warning: Option<String>) -> Result<Option<Str
 }
 
 /// Returns the resources that a create would newly hold on a node.
-fn load_added_by(view: &View<'_>, input: &CreateInput<'_>, node: NodeId) -> AddedLoad {
+fn load_added_by(
+    view: &View<'_>,
+    input: &CreateInput<'_>,
+    node: NodeId,
+    basis: Basis,
+) -> AddedLoad {
     let generic = scheduler::generic_claim(view, &input.wanted.generic, node);
     let load = Load {
-        amount: view.claim(input.wanted),
+        amount: basis.amount(view, view.claim(input.wanted), view.estimate(input)),
         generic: view.cluster.tracked_resources((&generic).into()),
     };
     let mut volumes = input.wanted.volumes.iter();
@@ -251,7 +294,7 @@ fn load_added_by(view: &View<'_>, input: &CreateInput<'_>, node: NodeId) -> Adde
         .as_ref()
         .filter(|one| one.node == node && one.holds_resources);
     let more = here.map_or(load.clone(), |replaced| Load {
-        amount: load.amount.saturating_sub(replaced.claim),
+        amount: load.amount.saturating_sub(basis.of(view, replaced)),
         generic: view
             .cluster
             .tracked_resources((&generic.beyond(&replaced.generic)).into()),
@@ -268,25 +311,30 @@ fn load_added_by(view: &View<'_>, input: &CreateInput<'_>, node: NodeId) -> Adde
 #[derive(Clone)]
 struct FailoverHeadroom<'a> {
     view: &'a View<'a>,
+    basis: Basis,
     standbys: Vec<Standby>,
     added: BTreeMap<NodeId, Vec<AddedLoad>>,
 }
 
 impl<'a> FailoverHeadroom<'a> {
-    fn new(view: &'a View<'a>) -> Self {
+    fn new(view: &'a View<'a>, basis: Basis) -> Self {
         let up = view.cluster.nodes().filter(|node| node.is_ready());
         let standbys = up.filter_map(|node| {
             let seen = view.inventory.node(node.id)?;
             Some(Standby {
                 node: node.id,
                 accepts_containers: seen.usage_known && seen.is_up() && node.is_schedulable(),
-                free: view.free(node.id),
+                free: match basis {
+                    Basis::Reservations => view.free(node.id),
+                    Basis::Demand => view.available(node.id),
+                },
                 generic_capacity: view.generic_capacity(node.id),
-                digest: Some(view.cluster.totals(node.id).digest),
+                digest: Some(basis.digest(view, node.id)),
             })
         });
         Self {
             view,
+            basis,
             standbys: standbys.collect(),
             added: BTreeMap::new(),
         }
@@ -315,7 +363,7 @@ impl<'a> FailoverHeadroom<'a> {
     /// Confirms the containers added to a node, so that its plans can be cached. They are identical, so their count is
     /// enough to update the digest.
     fn keep(&mut self, node: NodeId) {
-        let committed = self.view.cluster.totals(node).digest;
+        let committed = self.basis.digest(self.view, node);
         let added = self.added.get(&node).map_or(0, Vec::len) as u64;
         if let Some(standby) = self.standby(node) {
             standby.digest = Some(committed.wrapping_add(added));
@@ -351,7 +399,7 @@ impl<'a> FailoverHeadroom<'a> {
             .filter(|one| volumes::pinned_by(self.view, one).is_none());
         let running = running.map(|one| {
             let load = Load {
-                amount: one.claim,
+                amount: self.basis.of(self.view, one),
                 generic: (&one.generic).into(),
             };
             (one.name.clone(), load)
@@ -423,7 +471,7 @@ impl HeadroomDryRun<'_> {
         node: NodeId,
     ) -> Result<Option<String>, Unplaceable> {
         let view = self.headroom.view;
-        let added = load_added_by(view, input, node);
+        let added = load_added_by(view, input, node, Basis::of_policy(view));
         if added.more.is_empty() {
             return Ok(None);
         }
@@ -454,7 +502,7 @@ impl HeadroomDryRun<'_> {
         let mut after = self.headroom.clone();
         for one in moved {
             let load = Load {
-                amount: one.claim,
+                amount: self.headroom.basis.of(self.headroom.view, one),
                 generic: (&one.generic).into(),
             };
             if let Some(standby) = after.standby(from) {

@@ -175,7 +175,7 @@ pub fn best_fit<'a>(
     let fits = candidates
         .iter()
         .filter(|candidate| passes(request, candidate, &sources));
-    let left = |candidate: &Candidate| candidate.free().saturating_sub(request.claim);
+    let left = |candidate: &Candidate| candidate.available().saturating_sub(request.demand());
     let best = fits.min_by_key(|it| (it.full_disk.is_some(), size(left(it)), it.node));
     best.ok_or_else(|| refuse(request, candidates, &sources))
 }

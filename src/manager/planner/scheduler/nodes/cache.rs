@@ -75,6 +75,7 @@ impl NodeCache {
             let mut held = Request::default();
             if replaced.holds_resources {
                 held.claim = replaced.claim;
+                held.measured = view.cluster.measured(replaced.claim, replaced.estimate);
                 held.generic = view.cluster.tracked_resources((&replaced.generic).into());
             }
             self.nodes.release(replaced.node, &held);
@@ -176,6 +177,7 @@ pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
         capacity: node.capacity(),
         claimed: committed.claimed,
         unmanaged: counts.unmanaged_claims,
+        measured: view.measured_on(id),
         generic_capacity: view.generic_capacity(id),
         containers: committed
             .placements

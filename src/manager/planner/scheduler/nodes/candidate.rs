@@ -7,7 +7,7 @@ use api_compat::ApiVersion;
 use flotilla_model::admin_api::Disk;
 use flotilla_model::generic::GenericCapacity;
 use flotilla_model::{
-    Availability, NodeId, NodeName, NodeStatus, Platform, PublishedPort, Resources,
+    Availability, Measured, NodeId, NodeName, NodeStatus, Platform, PublishedPort, Resources,
 };
 
 /// A node as the leader sees it when it decides.
@@ -37,6 +37,8 @@ pub struct Candidate {
     pub claimed: Resources,
     /// The CPU and memory that unmanaged containers use.
     pub unmanaged: Resources,
+    /// The memory that all its containers are measured to need.
+    pub measured: Measured,
     /// The node's generic resources, and how much of them all its containers hold.
     pub generic_capacity: GenericCapacity,
     /// The number of containers on the node.
@@ -80,7 +82,12 @@ impl Candidate {
         self.suspect || self.is_flapping || self.full_disk.is_some()
     }
 
-    /// Returns the CPU and memory that are free on the node.
+    /// Returns the CPU and memory that are neither reserved nor in use.
+    pub fn available(&self) -> Resources {
+        self.measured.left_of(self.free())
+    }
+
+    /// Returns the CPU and memory that are not reserved.
     pub fn free(&self) -> Resources {
         self.capacity
             .saturating_sub(self.claimed)

@@ -149,6 +149,7 @@ impl Ledger {
             return;
         };
         node.claimed = node.claimed.saturating_add(request.claim);
+        node.measured = node.measured.saturating_add(request.measured);
         node.generic_capacity.take(&request.generic);
         node.containers = node.containers.saturating_add(1);
         let ports = request.ports.iter().map(|port| TakenPort {
@@ -163,6 +164,7 @@ impl Ledger {
     pub fn release(&mut self, id: NodeId, request: &Request) {
         if let Some(node) = self.node_mut(id) {
             node.claimed = node.claimed.saturating_sub(request.claim);
+            node.measured = node.measured.saturating_sub(request.measured);
             node.generic_capacity.release(&request.generic);
             node.containers = node.containers.saturating_sub(1);
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod candidate;
+mod demand;
 pub(crate) mod ledger;
 pub(crate) mod ranking;
 pub(crate) mod resources;

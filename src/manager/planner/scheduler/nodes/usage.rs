@@ -1,7 +1,7 @@
 //! Measures node utilisation for rebalancing.
 //!
-//! There are two gauges: reserved CPU and memory, and the number of containers without resource requests. The usage of
-//! the latter is unknown, so only their count can be compared.
+//! There are two gauges: the demand for CPU and memory, and the number of small containers without resource requests. The CPU
+//! usage of the latter is unknown, so their count is compared.
 //!
 //! **Invariant**: a move changes no cluster-wide total, so the average stays the same.
 
@@ -24,7 +24,7 @@ const TOLERANCE: u64 = FULL_SHARE * 5 / 100;
 pub struct Usage {
     /// The CPU and memory that can be reserved.
     pub capacity: Resources,
-    /// The CPU and memory that are reserved.
+    /// The CPU and memory that are reserved, or measured beyond that. Small containers without requests are left out.
     pub reserved: Resources,
     /// The number of running containers without resource requests.
     pub unstated: u32,
@@ -98,7 +98,7 @@ impl Gauge {
         let percent = |usage: &Usage| (self.of(usage) + FULL_SHARE / 200) * 100 / FULL_SHARE;
         match self {
             Self::Reserved => format!(
-                "node {name} is reserved to {} %, the average is {} %",
+                "node {name} is reserved or used to {} %, the average is {} %",
                 percent(node),
                 percent(all)
             ),
@@ -137,11 +137,13 @@ impl Usage {
     }
 
     /// Returns the usage by one container. Its node's capacity is not included.
-    pub(crate) fn by(placement: &Placement) -> Self {
+    pub(crate) fn by(view: &View<'_>, placement: &Placement) -> Self {
+        let demand = view.cluster.demand(placement);
+        let is_small = placement.claim == Resources::ZERO && demand.fits_in(NOMINAL_REQUEST);
         Self {
             capacity: Resources::ZERO,
-            reserved: placement.claim,
-            unstated: u32::from(placement.claim == Resources::ZERO),
+            reserved: if is_small { Resources::ZERO } else { demand },
+            unstated: u32::from(is_small),
             running: 1,
             movable: 0,
         }
@@ -186,7 +188,8 @@ pub(crate) fn usage(view: &View<'_>) -> BTreeMap<NodeId, Usage> {
     let usage = nodes.map(|node| {
         let usage = Usage {
             capacity: node.capacity(),
-            reserved: view.inventory.counts(&node.id).unmanaged_claims,
+            reserved: (view.measured_unmanaged(node.id))
+                .demand(view.inventory.counts(&node.id).unmanaged_claims),
             ..Usage::default()
         };
         (node.id, usage)
@@ -196,7 +199,7 @@ pub(crate) fn usage(view: &View<'_>) -> BTreeMap<NodeId, Usage> {
         if let Some(node) = usage.get_mut(&placement.node) {
             *node = node.with(&Usage {
                 movable: u32::from(may_move(view, placement)),
-                ..Usage::by(placement)
+                ..Usage::by(view, placement)
             });
         }
     }

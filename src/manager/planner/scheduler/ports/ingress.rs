@@ -259,6 +259,7 @@ mod tests {
             node: node(1),
             owner: Owner::Plain,
             claim: Resources::ZERO,
+            estimate: 0,
             generic: Default::default(),
             ports: port_claims(&body.read().expect("readable")),
             networks: Default::default(),

@@ -22,7 +22,7 @@ impl Movable {
     fn of(view: &View<'_>, group: Group) -> Self {
         let members = group.members.iter();
         let placements = members.filter_map(|one| view.cluster.placement(one.placement?));
-        let usage = placements.fold(Usage::default(), |sum, one| sum.with(&Usage::by(one)));
+        let usage = placements.fold(Usage::default(), |sum, one| sum.with(&Usage::by(view, one)));
         Self { group, usage }
     }
 

@@ -64,7 +64,7 @@ pub struct Rebalancing {
 pub fn goal(strategy: Strategy) -> &'static str {
     match strategy {
         Strategy::Spread | Strategy::Random => {
-            "no node is reserved 15 points more or less than the average, or runs a quarter more or less of the containers \
+            "no node is reserved or used 15 points more or less than the average, or runs a quarter more or less of the containers \
              without CPU or memory requests"
         }
         Strategy::Binpack => "no node's containers all fit on other nodes in use",

@@ -48,6 +48,8 @@ impl Group {
         for at in 0..members.len() {
             let requested = std::mem::take(&mut members[at].request);
             request.claim = request.claim.saturating_add(requested.claim);
+            request.measured = request.measured.saturating_add(requested.measured);
+            request.needs_room |= requested.needs_room;
             for (name, amount) in requested.generic.iter() {
                 request.generic.add(name, amount);
             }
@@ -79,7 +81,7 @@ impl Group {
 
     pub(super) fn load(&self) -> Load {
         Load {
-            amount: self.request.claim,
+            amount: self.request.demand(),
             generic: self.request.generic.clone(),
         }
     }

@@ -59,6 +59,8 @@ pub struct NodeLossPlan {
     /// The stored IDs of the containers' images.
     images: BTreeMap<RequestId, String>,
     volumes: WithVolumes,
+    /// An operator has asked for this very move, so measured memory does not hold it back.
+    is_manual: bool,
 }
 
 /// A container that leaves its lost node.
@@ -118,6 +120,7 @@ impl NodeLossPlan {
             specs: specs.collect(),
             images: BTreeMap::new(),
             volumes: WithVolumes::Stay,
+            is_manual: false,
         }
     }
 
@@ -125,6 +128,12 @@ impl NodeLossPlan {
     #[must_use]
     pub fn with_images(self, images: BTreeMap<RequestId, String>) -> Self {
         Self { images, ..self }
+    }
+
+    /// Marks a promotion that an operator has asked for.
+    #[must_use]
+    pub fn manual(self, is_manual: bool) -> Self {
+        Self { is_manual, ..self }
     }
 
     /// Returns the node, unless the plan is for a drain.

@@ -66,6 +66,7 @@ impl Workload {
         // A standby is often chosen between the create and the start.
         if placement.holds_resources {
             self.request.claim = placement.claim;
+            self.request.measured = view.cluster.measured(placement.claim, placement.estimate);
         }
     }
 }

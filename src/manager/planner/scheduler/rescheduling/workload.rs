@@ -10,8 +10,8 @@ use flotilla_model::admin_api::Stranded;
 use flotilla_model::files::Storage;
 use flotilla_model::generic::GenericRequests;
 use flotilla_model::{
-    ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, RequestId,
-    RescheduleInfo, Resources, TeamName,
+    ContainerId, Measured, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort,
+    RequestId, RescheduleInfo, Resources, TeamName,
 };
 use flotilla_state::{MoveReason, protection, volume_moves};
 
@@ -207,6 +207,11 @@ impl Scheduler {
                 } else {
                     Resources::ZERO
                 },
+                measured: match is_running {
+                    true => view.cluster.measured(placement.claim, placement.estimate),
+                    false => Measured::default(),
+                },
+                needs_room: !plan.is_requested() && !plan.is_manual,
                 generic: match is_running {
                     true => view
                         .cluster

@@ -9,6 +9,6 @@ use super::{FULL_SHARE, mean_share};
 use crate::scheduler::Request;
 
 pub(crate) fn weigh(request: &Request, node: &NodeSummary) -> (u64, u32) {
-    let left = mean_share(node.left(request.claim), node.capacity);
+    let left = mean_share(node.left(request), node.capacity);
     (FULL_SHARE.saturating_sub(left), node.containers)
 }

@@ -15,10 +15,11 @@ use flotilla_model::{NodeId, Resources, Strategy};
 use super::Request;
 use node_summary::NodeSummary;
 
-/// The rank of a node; the greatest is chosen. The fields count in this order: the strategy's weight, the number of
-/// containers, the image, the smaller ID.
+/// The rank of a node; the greatest is chosen. The fields count in this order: the missing memory, the strategy's weight,
+/// the number of containers, the image, the smaller ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
+    pub(super) shortage: Reverse<u64>,
     pub(super) weight: u64,
     pub(super) containers: u32,
     pub(super) has_image: bool,
@@ -32,12 +33,27 @@ pub(super) fn rank(request: &Request, node: &NodeSummary) -> Rank {
         Strategy::Random => random::weigh(request, node),
     };
     Rank {
+        shortage: Reverse(node.shortage(request, assumed(request, node))),
         weight,
         containers,
         has_image: node.has_image && request.strategy != Strategy::Random,
         id: Reverse(node.node),
     }
 }
+
+/// Returns the memory that a node should have available for a container of which nothing is known.
+fn assumed(request: &Request, node: &NodeSummary) -> u64 {
+    match request.strategy {
+        _ if request.measured.unknown == 0 => 0,
+        Strategy::Binpack => spread::NOMINAL_REQUEST.memory_bytes,
+        Strategy::Spread | Strategy::Random => {
+            ROOM_FOR_UNKNOWN.min(node.capacity.memory_bytes / 2) + spread::of_unknown(node)
+        }
+    }
+}
+
+/// Few containers need more memory than this in the seconds before they are measured.
+const ROOM_FOR_UNKNOWN: u64 = 1 << 30;
 
 /// The whole of a node: shares are in millionths.
 pub(super) const FULL_SHARE: u64 = 1_000_000;

@@ -8,4 +8,5 @@ pub(crate) mod ports;
 pub(crate) mod retry;
 pub(crate) mod scale_up;
 pub(crate) mod sockets;
+mod usage;
 pub(crate) mod volumes;

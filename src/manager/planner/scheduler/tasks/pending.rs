@@ -26,8 +26,10 @@ use crate::access::check_references;
 use crate::access::container::{Source, validate};
 use crate::files;
 use crate::routing::is_encrypted;
-use crate::scheduler::tasks::{backend_ports, ports, sockets};
-use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
+use crate::scheduler::tasks::{backend_ports, ports, sockets, usage};
+use crate::scheduler::{
+    self, Choice, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints,
+};
 use crate::sockets::role_of;
 use crate::view::{Image, View, with_ingress_network, with_private_ports};
 
@@ -48,6 +50,8 @@ pub struct Waiting {
     pub team: Option<Arc<Team>>,
     /// True if the task must wait rather than use the N+1 headroom.
     pub(crate) preserves_headroom: bool,
+    /// True if autoscaling has added the task, so that it waits for measured memory.
+    pub(crate) is_optional: bool,
     /// The binds that get files from a client.
     uploads: Vec<FileMount>,
 }
@@ -81,6 +85,8 @@ impl Scheduler {
             name: Some(name.clone()),
             features: waiting.features(),
             pins: waiting.pins(view, &wanted),
+            estimate: Some(usage::inherited(view, &waiting.task)),
+            needs_room: true,
             ..CreateInput::new(&wanted, &policies, caller.clone(), request)
         };
         // The service's team reads the reason why its task waits.
@@ -96,6 +102,40 @@ impl Scheduler {
         {
             return waiting.on_node(view, choice.reservation(view, &input, named, None), random);
         }
+        let mut place = |input: &mut CreateInput<'_>, attempts| {
+            self.place_in_attempts(
+                view,
+                waiting,
+                (input, image),
+                attempts,
+                (named, has_headroom),
+                random,
+            )
+        };
+        let choice = match place(&mut input, attempts) {
+            Err(Unplaceable::NoNode(why))
+                if why.is_for_usage()
+                    && !waiting.is_optional
+                    && !usage::is_moving(view, &waiting.task) =>
+            {
+                input.needs_room = false;
+                place(&mut input, vec![BTreeSet::new()])
+            }
+            placed => placed,
+        };
+        waiting.on_node(view, choice?.reservation(view, &input, named, None), random)
+    }
+
+    /// Tries all nodes but those that each attempt excludes, and at last also those with a full disk.
+    fn place_in_attempts(
+        &mut self,
+        view: &View<'_>,
+        waiting: &Waiting,
+        (input, image): (&mut CreateInput<'_>, Option<&Image>),
+        attempts: Vec<BTreeSet<NodeId>>,
+        (named, has_headroom): ((RequestId, &str), bool),
+        random: &Random<'_>,
+    ) -> Result<Choice, Unplaceable> {
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
         let last_resort = waiting
             .continues_work(view)
@@ -106,7 +146,7 @@ impl Scheduler {
                 break;
             }
             input.tolerates_full_disk = tolerates_full_disk;
-            match self.place_with_headroom(view, &input, image, &excluded_nodes, named, random) {
+            match self.place_with_headroom(view, input, image, &excluded_nodes, named, random) {
                 Ok(_) if has_headroom && waiting.preserves_headroom => {
                     return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
                 }
@@ -117,13 +157,9 @@ impl Scheduler {
                             excluded_nodes.len(),
                             view.inventory.node_count()
                         );
-                        self.recent.pass_over(request, why);
+                        self.recent.pass_over(named.0, why);
                     }
-                    return waiting.on_node(
-                        view,
-                        choice.reservation(view, &input, named, None),
-                        random,
-                    );
+                    return Ok(choice);
                 }
                 Err(why) => refused = why,
             }
@@ -154,10 +190,12 @@ impl Waiting {
             .team
             .as_ref()
             .map(|team| cluster.team(team).cloned());
+        let is_optional = is_scale_up(cluster, service, task);
         Some(Self {
             team: team.transpose().ok()?,
             service: Arc::clone(service),
-            preserves_headroom: is_scale_up(cluster, service, task),
+            preserves_headroom: is_optional,
+            is_optional,
             task: Arc::clone(task),
             spec: spec(text)?,
             text: text.to_owned(),

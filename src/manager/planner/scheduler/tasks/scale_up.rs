@@ -74,6 +74,7 @@ impl ScaleUpSimulation {
             .ok_or(ReplicaObstacle::ServiceGone)?;
         // The reserve is checked below, where the node at risk is known.
         waiting.preserves_headroom = false;
+        waiting.is_optional = true;
         let next = self.with_place(view, &cluster, &waiting, image)?;
         if let Some(node) = self.endangered(view, &next) {
             return Err(ReplicaObstacle::NoHeadroom(view.node_name(node)));

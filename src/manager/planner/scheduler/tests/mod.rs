@@ -59,6 +59,7 @@ fn host(number: u8) -> Candidate {
         capacity: Resources::new(4_000_000_000, 8 * GIB),
         claimed: Resources::ZERO,
         unmanaged: Resources::ZERO,
+        measured: flotilla_model::Measured::default(),
         generic_capacity: GenericCapacity::default(),
         containers: 0,
         slots: None,

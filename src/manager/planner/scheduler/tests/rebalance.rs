@@ -115,6 +115,7 @@ impl Fleet {
             node: node(on),
             owner: Owner::Plain,
             claim: Resources::new(size * CPU, size * GIB),
+            estimate: 0,
             generic: Counts::default(),
             ports: Vec::new(),
             networks: has('+')
@@ -198,6 +199,7 @@ impl Fleet {
                         node: one.to,
                         owner: Owner::Plain,
                         claim: old.claim,
+                        estimate: 0,
                         generic: Counts::default(),
                         ports: Vec::new(),
                         networks: old.networks.clone(),
@@ -297,7 +299,7 @@ fn unmovable_containers_are_reported() {
     );
     assert_eq!(
         planned.left.as_deref(),
-        Some("node host1 is reserved to 90 %, the average is 45 %")
+        Some("node host1 is reserved or used to 90 %, the average is 45 %")
     );
 }
 

@@ -186,7 +186,11 @@ impl World {
             term_age: &|| std::time::Duration::MAX,
             is_busy: &|_| false,
             was_tried: &|_, _| false,
-            lacks_capacity: &|_, task| self.unschedulable.contains(&task),
+            lacks_capacity: &|_, task| {
+                self.unschedulable
+                    .contains(&task)
+                    .then_some(crate::reconcile::Shortage::Reserved)
+            },
             in_use: &BTreeSet::new(),
             stale_tags: &BTreeSet::new(),
         };
@@ -328,6 +332,7 @@ impl World {
             node: chosen,
             owner: task.owner(),
             claim: Resources::ZERO,
+            estimate: 0,
             generic: Counts::default(),
             ports: Vec::new(),
             networks: Vec::new(),
