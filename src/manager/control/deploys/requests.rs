@@ -42,6 +42,8 @@ impl Deploys {
     /// follow are not those of a client whose deploy was rolled back. Returns the error for such a client, if it has had none yet,
     /// or for one that would miss a new container.
     pub async fn before_list(&self, project: &str, caller: &Caller) -> Option<String> {
+        self.core
+            .schedule(|scheduler, _| scheduler.plans.forget(project));
         self.notice(project, caller).await;
         let cluster = self.core.cluster();
         let mut failures = Vec::from_iter(requests::unnoticed_failures(&cluster, clock::now()));

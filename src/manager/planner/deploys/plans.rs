@@ -28,6 +28,11 @@ impl RecentPlans {
         }
     }
 
+    /// Forgets a project whose containers are listed, as at the end of an `up` and the beginning of any command.
+    pub fn forget(&mut self, project: &str) {
+        self.0.remove(project);
+    }
+
     /// Returns true if a create may still follow the stop of a container. A scale-down keeps the first replica, and is not delayed.
     pub fn expects_create(&self, project: &str, stopped: &Container, now: Timestamp) -> bool {
         self.0.get(project).is_some_and(|it| is_recent(*it, now))
