@@ -3,6 +3,7 @@
 
 mod evidence;
 mod kinds;
+mod memory;
 mod outages;
 mod planned_moves;
 mod repeated_faults;
@@ -51,6 +52,10 @@ fn cases() -> Vec<Case> {
         case(
             "a_move_is_cancelled_if_the_host_returns_first",
             replaced_containers::cancelled,
+        ),
+        case(
+            "lost_work_waits_for_memory_that_is_in_use",
+            memory::measured,
         ),
         case("a_compose_project_moves_as_a_whole", project),
         case(
