@@ -34,7 +34,9 @@ services:
 pub(super) fn under_load(lab: &Lab) -> Result<()> {
     let mut scene = Scene::start(lab, releases::LAST)?;
     let database = start_database(&scene)?;
-    let shop = Shop::new(scene.managers.docker(0), 2, "")?;
+    // The last release starts first only with the label.
+    let overrides = "services: {web: {labels: {com.flotilla.update: start-first}}}";
+    let shop = Shop::new(scene.managers.docker(0), 2, overrides)?;
     shop.deploy("1")?;
     begin_rollout(&scene)?;
     let before = scene.before()?;
