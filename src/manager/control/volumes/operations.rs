@@ -28,7 +28,7 @@ use flotilla_planner::protection::retention;
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
-use flotilla_state::{Command, Refusal, Reservation, protection, stray_volumes};
+use flotilla_state::{Command, Refusal, Reservation, protection, stray_volumes, volume_moves};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
@@ -315,6 +315,15 @@ impl Volumes {
             let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
             self.expect_unmounted(name, on.clone(), removal.is_partial, caller)
                 .await?;
+            // The commit would refuse this too, but only once the data is gone.
+            let cluster = self.core.cluster();
+            let moving = volume_moves::volume_move_of(&cluster, name);
+            if let Some(moving) = moving.filter(|it| it.is_open()) {
+                return Err(Error::Refused(Refusal::VolumeMoves {
+                    volume: name.to_owned(),
+                    node: self.core.view(|view| view.node_name(moving.to)),
+                }));
+            }
             let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
             if let Some(host) = down.first().filter(|_| !removal.force) {
                 host.ready()?;
