@@ -297,7 +297,9 @@ impl Client {
 
     /// Inspects a service by name.
     pub(crate) async fn find_service(&self, name: &str) -> Option<Value> {
-        self.read(&format!("/services/{name}")).await
+        // A name such as `db` can also be the prefix of another service's ID.
+        let found = self.read(&format!("/services/{name}")).await;
+        found.filter(|it| it["Spec"]["Name"] == name)
     }
 
     /// Lists all services and tasks. Returns `None` on failure, and empty lists if swarm mode is off.
